@@ -136,15 +136,26 @@ class _Rule:
         """Return the JWT requirements for a request that ``permission`` allows.
 
         Most apps run their GET handler for HEAD. A HEAD request must therefore also meet the requirements for GET,
-        unless the permission lists HEAD explicitly.
+        unless the permission lists HEAD and comes before those that have them.
         """
         if not self.by_jwt:
             return ()
         requirements = self._requirements_up_to(permission, request, ())
-        if not self.by_method or request.method != "HEAD" or permission.methods:
+        if not self.by_method or request.method != "HEAD":
             return requirements
         as_get = request.interpreted_as("GET")
+        if permission.methods and not self._has_jwt_before(permission, as_get):
+            return requirements
         return self._requirements_up_to(self.first_match(as_get), as_get, requirements)
+
+    def _has_jwt_before(self, last: CompiledPermission, as_get: Request) -> bool:
+        """Whether a permission before ``last`` requires a JWT for GET, and does not match HEAD."""
+        for permission in self._candidates(as_get):
+            if permission is last:
+                break
+            if permission.methods and "HEAD" not in permission.methods and permission.may_require_jwt(as_get):
+                return True
+        return False
 
     def _requirements_up_to(
         self, last: CompiledPermission | None, request: Request, requirements: tuple[JwtRequirement, ...]

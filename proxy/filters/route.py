@@ -24,6 +24,12 @@ _AMBIGUOUS_ROUTE: Final = LocalReply(
     "the request could also match a route with another JWT requirement or other access rules: send it without "
     "path parameters, unnecessary percent-encoding, or repeated headers and query parameters",
 )
+_CONFLICT: Final = LocalReply(
+    400,
+    BAD_REQUEST,
+    "the path is another spelling of a route's path, and the two routes have conflicting access rules: spell it as "
+    "the route does, or give it a rule with an exact path",
+)
 _SKIPS_RULE: Final = LocalReply(
     400,
     BAD_REQUEST,
@@ -60,7 +66,10 @@ class RouteFilter(Filter):
         exchange.route = route
         if routing.restricts_access and routing.matches_headers_or_query:
             exchange.keep_trailers = False
-        if routing.restricts_access and route.service and routing.bypasses_restriction(exchange, route):
+        if route.has_conflict:
+            return _CONFLICT
+        restricts = routing.restricts_access or routing.restricts_aliases
+        if restricts and route.service and routing.bypasses_restriction(exchange, route):
             return _AMBIGUOUS_ROUTE
         if route.rewrites and routing.rewrite_skips_rule(exchange, route, self._limiter):
             return _SKIPS_RULE

@@ -10,7 +10,7 @@ from node.api.envoy.path_rules import PathRule, path_rule
 from node.api.envoy.permissions import first_match_rules, for_viewed_requests, headers_used
 from node.api.envoy.types import ANY, EnvoyConfig, SharedRules
 from proxy.authz.permission import matches_on_path
-from raftstate.model.rows.intention import Permission
+from raftstate.model.rows.intention import DENY, Permission
 from raftstate.model.rows.jwt import JwtRequirement
 from raftstate.model.wire import to_msgpack
 
@@ -70,5 +70,9 @@ def _compile(permissions: tuple[Permission, ...], jwt: JwtRequirement | None) ->
         frozenset(map(_digest, rules)),
         frozenset(headers_used(permissions)),
         any(permission.http.methods for permission in permissions),
-        frozenset(path_rule(permission.http) for permission in permissions if matches_on_path(permission.http)),
+        frozenset(
+            path_rule(item.http, restricts=item.action == DENY or bool(item.jwt or jwt))
+            for item in permissions
+            if matches_on_path(item.http)
+        ),
     )

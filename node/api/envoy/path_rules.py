@@ -26,25 +26,27 @@ class PathRule(NamedTuple):
 
     kind: PathKind
     start: str
+    has_aliases: bool = False
+    """Whether the permission restricts, and so also matches the aliases of these paths."""
 
 
 ANY_PATH = PathRule(PathKind.REGEX, "")
 """A rule that may depend on any part of any path."""
 
 
-def path_rule(http: HTTPMatch) -> PathRule:
+def path_rule(http: HTTPMatch, *, restricts: bool = False) -> PathRule:
     """Return the rule of a permission that matches on paths."""
     if any(match.name.lower() == ":path" for match in http.header):
         return ANY_PATH
     if http.path_regex:
-        return PathRule(PathKind.REGEX, _literal_start(http.path_regex))
+        return PathRule(PathKind.REGEX, _literal_start(http.path_regex), restricts)
     if http.path_exact == "*":
         return PathRule(PathKind.EXACT, "*")
     try:
         path = decode_rule_path(http.path_exact or http.path_prefix)
     except InvalidPermission:
         return ANY_PATH
-    return PathRule(PathKind.EXACT if http.path_exact else PathKind.PREFIX, path)
+    return PathRule(PathKind.EXACT if http.path_exact else PathKind.PREFIX, path, restricts)
 
 
 def _literal_start(regex: str) -> str:

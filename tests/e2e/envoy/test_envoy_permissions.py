@@ -52,6 +52,7 @@ BY_PATH = [
     for http in (
         {"PathExact": "/v1/read"},
         {"PathPrefix": "/v1"},
+        {"PathPrefix": "/v1/"},
         {"PathPrefix": KEYS},
         {"PathRegex": "/v[0-9]/.*"},
         {"PathPrefix": "/", "Methods": ["GET", "POST"]},
@@ -75,13 +76,15 @@ BY_HEADER = [
 SAME_PATHS: list[Request] = [
     *(("GET", path, ()) for path in ("/", "/v1", "/v1/read", "/v1/read?a=/x", "/v2/x", "/V1/read", "/administrator")),
     *(("GET", path, ()) for path in ("/x/../v1/read", "//v1//read", "/v1/./read", KEYS, f"{KEYS}/1", f"{KEYS[:-1]}")),
-    *((method, "/v1/read", ()) for method in ("POST", "DELETE", "PUT")),
+    *(("GET", path, ()) for path in ("/v1/read/", "/v1/Read.json", "/v1/read.a.b", "/v1.js", "/v1/reads")),
+    *((method, "/v1/read", ()) for method in ("POST", "DELETE", "PUT", "HEAD")),
 ]
 STRICTER_PATHS: list[Request] = [
     ("GET", path, ())
     for path in (
         "/v1/read;a=1", "/v1;a/read", "/;/v1/read", "/v1/a%20b", "/v1%2fread", "/%76%31/read", "/v1/%2e%2e/v1/read",
         "/x%C0%AFv1/read", "/v1/%E9", "/v1/read%00", "/v1%252fread", "/v1/%zz", "/v1%5cread",
+        "/V1/%72ead", "/v1/read.json//", "/v1.js//", "/v1/read.js%6Fn", "/V1//read",
     )
 ]  # fmt: skip
 STRICTER_PATHS += [("GET", path, ()) for path in REWRITTEN]

@@ -43,9 +43,9 @@ def test_head_needs_the_jwt_of_a_get_permission(head) -> None:
     assert not allowed(head, GET_NEEDS_JWT, ALLOW_ALL)
 
 
-def test_head_needs_no_jwt_where_get_needs_none_or_a_permission_names_head() -> None:
+def test_head_needs_no_jwt_where_get_needs_none_or_an_earlier_permission_names_head() -> None:
     assert allowed(Request.of("HEAD", "/public"), GET_NEEDS_JWT, ALLOW_ALL)
-    assert allowed(Request.of("HEAD", "/admin"), GET_NEEDS_JWT, Permission("allow", HTTPMatch(methods=("HEAD",))))
+    assert allowed(Request.of("HEAD", "/admin"), Permission("allow", HTTPMatch(methods=("HEAD",))), GET_NEEDS_JWT)
 
 
 def test_head_counts_against_a_rate_limit_on_get() -> None:

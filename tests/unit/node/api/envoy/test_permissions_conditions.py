@@ -66,7 +66,7 @@ def test_a_text_that_envoy_cannot_decide_is_denied(http: HTTPMatch) -> None:
         assert not admits(policies, WEB, Request.of("GET", "/" + "%C3%B6" * len(plain), {"x": "ö" * len(plain)}))
 
 
-PATH_RULE = f"prefixes[{lua.string('/a')}] = true"
+PATH_RULE = f"literal.prefixes[{lua.string('/a')}] = true"
 
 
 def needs(*rows: Intention, **sections: Any) -> set[str]:

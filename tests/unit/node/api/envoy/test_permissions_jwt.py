@@ -109,6 +109,8 @@ GUARDED_GET = allow("GET", path="/a/", token=True)
     [
         (allow(path="/a/", token=True), allow()),
         (GUARDED_GET, allow()),
+        (GUARDED_GET, allow("GET", "HEAD")),
+        (GUARDED_GET, allow("HEAD")),
         (allow("POST"), GUARDED_GET, allow()),
         (allow("HEAD", path="/a/b"), GUARDED_GET, allow()),
         (allow("GET", path="/a/b"), GUARDED_GET, allow()),
@@ -123,7 +125,7 @@ def test_both_proxies_require_a_token_for_the_same_requests(permissions: tuple[P
     policy = compile_policy([row], False, tokens())
     for headers, metadata in (({}, MISSING), ({"authorization": f"Bearer {SIGNER.token(iss=ISSUER)}"}, verified())):
         compiled = policies(row, metadata)
-        for method, path in product(("GET", "HEAD", "POST"), ("/a/", "/a/b", "/c", "/a;x/b")):
+        for method, path in product(("GET", "HEAD", "POST"), ("/a/", "/a/b", "/c", "/a;x/b", "/A/b", "/a", "/a.js")):
             sent = Request.of(method, path, headers)
             allowed = policy.decide_request(WEB, "backend", "", sent).allowed
             may_be_stricter = allowed and ";" in path and method == "HEAD"
@@ -134,7 +136,8 @@ def test_both_proxies_require_a_token_for_the_same_requests(permissions: tuple[P
     ("permissions", "is_needed"),
     [
         ((GUARDED_GET, allow()), True),
-        ((GUARDED_GET, allow("HEAD")), False),
+        ((GUARDED_GET, allow("HEAD")), True),
+        ((GUARDED_GET, allow("POST")), False),
         ((allow("GET", path="/a/"), allow()), False),
         ((allow("POST", token=True), allow()), False),
     ],
