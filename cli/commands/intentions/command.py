@@ -209,16 +209,26 @@ def _verdict(result: IntentionCheck) -> Styled:
     return _VERDICTS.get(result.get("Verdict", ""), plain)  # Consul sends no verdict
 
 
-def _warn_of_revocations(api: Api, references: Iterable[str], unnamed: Iterable[str]) -> None:
-    """A revocation denies calls whatever the intentions say. The token may not be allowed to read those."""
+def _warn_of_revocations(api: Api, result: IntentionCheck, source: str, destination: str) -> None:
+    """A revocation denies calls whatever the intentions say."""
+    if "Revoked" in result:
+        ends = ((source, result["Revoked"].get("Source")), (destination, result["Revoked"].get("Destination")))
+        names = [name if extent == "all" else f"an instance of {name}" for name, extent in ends if extent]
+    else:
+        names = _listed_revocations(api, (source, destination), result.get("Unnamed", {}))
+    for name in names:
+        note(f"Warning: the identity of {name} is revoked, which denies its calls. See: lictor identity list")
+
+
+def _listed_revocations(api: Api, references: Iterable[str], unnamed: Iterable[str]) -> list[str]:
+    """Return the revoked names, if the check could not tell. The token may not be allowed to list them."""
     names = {name for reference in references for name in reference.split(":")}
     names -= {reference.partition(":")[2] for reference in unnamed}
     response = api.ca.revocations().send(accepted=(400, 403, 404, 500, 501))
-    if response.status == 500:
+    if response.status in (403, 500):
         note(f"Warning: cannot tell whether an identity is revoked: {one_line(response.text)}")
-    for row in response.json() if response.status == 200 else ():
-        if (name := row.get("ServiceID") or row["Value"]) in names:
-            note(f"Warning: the identity of {name} is revoked, which denies its calls. See: lictor identity list")
+    listed = (row.get("ServiceID") or row["Value"] for row in (response.json() if response.status == 200 else ()))
+    return [name for name in listed if name in names]
 
 
 def _warn_of_overrides(result: IntentionCheck) -> None:
@@ -477,7 +487,7 @@ def check(args: Args) -> int:
     source, destination = _source_and_destination(args, "check")
     port = args.text("port") if args.given("port") else None
     api = Api.of(args)
-    result = api.intentions.check(source, destination, port).fetch()
+    result = api.intentions.check(source, destination, port, revocations=True).fetch()
     if print_if_json(args, result):
         return 0 if result["Allowed"] else 1
     echo(_verdict(result))
@@ -485,11 +495,10 @@ def check(args: Args) -> int:
         # The reason is that of a connection, which is denied even if its requests would be allowed.
         note(with_display_names(result["Reason"].replace(": denied: its permissions", ": its permissions")))
     _warn_of_overrides(result)
-    unnamed = result.get("Unnamed", {})
-    for problem in unnamed.values():
+    for problem in result.get("Unnamed", {}).values():
         note(f"Warning: {one_line(problem)}")
     if result.get("Verdict", "denied") != "denied":
-        _warn_of_revocations(api, (source, destination), unnamed)
+        _warn_of_revocations(api, result, source, destination)
     return 0 if result["Allowed"] else 1
 
 

@@ -1072,6 +1072,7 @@ class IntentionCheck(TypedDict):
     ByRequest: NotRequired[bool]
     Overrides: NotRequired[list[IntentionOverride]]
     Reason: NotRequired[str]
+    Revoked: NotRequired[dict[str, str]]
     Unnamed: NotRequired[dict[str, str]]
     Verdict: NotRequired[str]
 

@@ -4,6 +4,7 @@ import asyncio
 import itertools
 import json
 import os
+import re
 import resource
 import shlex
 import socket
@@ -274,6 +275,28 @@ async def test_a_narrow_token_gets_the_same_verdict_without_hidden_names(tmp_pat
             assert (await mesh.dc1.request("GET", f"/v1/connect/enforcement?{query}", token=token)).status == 403
         for query in ("subject=x", "wait=2m", "service=", "subject=roots&service=db"):
             assert (await mesh.dc1.request("GET", f"/v1/connect/enforcement?{query}")).status == 400
+
+
+async def test_whoever_may_check_a_pair_learns_of_its_revocation(tmp_path: Path) -> None:
+    async def revoked(source: str) -> list[str]:
+        code, output = await mesh.lictor("intentions", "check", source, "db", token=token)
+        assert (code, "cannot tell" in output) == (0, False), output
+        return re.findall("the identity of (.*) is revoked", output)
+
+    async with site(tmp_path, acl=True, clients=0) as mesh:
+        await mesh.dc1.put("/v1/acl/policy", {"Name": "team", "Rules": 'service "db" { policy = "read" }'})
+        token = (await mesh.dc1.put("/v1/acl/token", {"Policies": [{"Name": "team"}]}))["SecretID"]
+        await mesh.silent("intentions", "create", "*", "db")
+        for instance in ("web-1", "web-2"):
+            await mesh.register(instance, "server-1")
+        await eventually(lambda: mesh.dc1.get("/v1/catalog/service/web?filter=ServiceID==%22web-2%22"))
+        await mesh.silent("identity", "revoke", "-service-id", "job")
+        assert [await revoked(name) for name in ("web", "job")] == [[], []]
+        await mesh.silent("identity", "revoke", "-service-id", "web-1")
+        assert [await revoked(name) for name in ("web", "web-1", "web-2")] == [["an instance of web"], ["web-1"], []]
+        await mesh.silent("identity", "revoke", "-service-id", "web-2")
+        await mesh.silent("identity", "revoke", "-service", "db")
+        assert [await revoked(name) for name in ("web", "job")] == [["web", "db"], ["db"]]
 
 
 async def test_gateways_confirm_what_they_enforce(tmp_path: Path) -> None:

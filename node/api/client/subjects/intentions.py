@@ -32,11 +32,15 @@ class Intentions(Subject):
         """The intentions that apply to a name as their ``source`` or ``destination``."""
         return self._read(f"{INTENTIONS_PATH}/match", {"by": by, "name": name})
 
-    def check(self, source: str, destination: str, port: str | None = None) -> Read[IntentionCheck]:
+    def check(
+        self, source: str, destination: str, port: str | None = None, *, revocations: bool = False
+    ) -> Read[IntentionCheck]:
         """Whether a call would be allowed."""
         params = _pair(source, destination)
         if port is not None:
             params["port"] = port
+        if revocations:
+            params["revocations"] = ""
         return self._read(f"{INTENTIONS_PATH}/check", params)
 
     def enforcement(self, params: Params) -> Read[EnforcementReport]:

@@ -140,5 +140,7 @@ class IntentionCheck(TypedDict):
     Overrides: NotRequired[list[IntentionOverride]]
     Unnamed: NotRequired[dict[str, str]]
     """By ``service:instance``: why the rules for that instance do not match it, and are ignored here."""
+    Revoked: NotRequired[dict[str, str]]
+    """With ``?revocations``, if known. For ``Source`` and ``Destination``: ``all`` or ``some`` instances, if any."""
     Verdict: NotRequired[str]
     """``allowed``, ``denied``, ``all-http``, ``some-requests``, ``some-instances`` or ``except-instances``."""
