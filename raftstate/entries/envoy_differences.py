@@ -85,9 +85,9 @@ class Difference(Enum):
         "matches, so the write of such a router warns",
     )
     JWT_STATUS = (
-        "a denied request, if the service uses JWTs",
-        "sends 401 only if a token would help",
-        "may send 401 or 403",
+        "a request without a valid JWT, which is denied for its claim headers",
+        "sends 401 if the whole intention requires a JWT, and otherwise 403",
+        "sends 401",
     )
     UNNEEDED_JWT = (
         "a valid JWT that only other requests require",

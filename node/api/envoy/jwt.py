@@ -33,6 +33,8 @@ UNKNOWN_KEY = "Jwks doesn't have key"
 """The start of the filter's error message for a JWT that is signed by an unknown key."""
 JWT_CACHE_SIZE = 1000
 """Size of the cache of verified JWTs in each Envoy worker thread."""
+_REASON = f"%DYNAMIC_METADATA({FILTER}:{':'.join(FAILURE)})%"
+_UNAUTHORIZED_BODY = {"json_format": {"error": f"this request needs a valid token: {_REASON}"}}
 _UNUSABLE_KEY = {
     "kty": "EC",
     "crv": "P-256",
@@ -139,9 +141,14 @@ def has_valid_jwt(required: JwtRequirement) -> EnvoyConfig:
         all_of([item, *_claim_rules(ref)]) for item, ref in zip(verified, required.providers, strict=True)
     ]
     if required.allow_missing:
-        invalid = all_of([_metadata_is(FAILURE, PRESENT), negated(_metadata_is(FAILURE, MISSING))])
+        invalid = all_of([has_failed(), negated(_metadata_is(FAILURE, MISSING))])
         alternatives.append(all_of([negated(item) for item in (invalid, *verified)]))
     return any_of(alternatives)
+
+
+def has_failed() -> EnvoyConfig:
+    """Return the RBAC permission that matches requests whose JWT is missing or invalid."""
+    return _metadata_is(FAILURE, PRESENT)
 
 
 def _claim_rules(use: ProviderRef) -> Iterator[EnvoyConfig]:
@@ -170,7 +177,7 @@ def _metadata_is(path: Sequence[str], value: EnvoyConfig) -> EnvoyConfig:
 def unauthorized_replies(*headers: EnvoyConfig) -> list[EnvoyConfig]:
     """Return the local reply mappers that turn a denial for a missing or invalid JWT into a 401 (RFC 6750, 3).
 
-    Each also adds ``headers``.
+    Each also adds ``headers``. :mod:`node.api.envoy.token_hints` limits them to denials that a JWT could lift.
     """
     return [
         _unauthorized(MISSING, "Bearer", headers),
@@ -178,14 +185,18 @@ def unauthorized_replies(*headers: EnvoyConfig) -> list[EnvoyConfig]:
     ]
 
 
+def is_unauthorized_reply(mapper: EnvoyConfig) -> bool:
+    """Whether a local reply mapper is one of :func:`unauthorized_replies`."""
+    return mapper.get("body_format_override") == _UNAUTHORIZED_BODY
+
+
 def _unauthorized(failure: EnvoyConfig, challenge: str, headers: tuple[EnvoyConfig, ...]) -> EnvoyConfig:
-    reason = f"%DYNAMIC_METADATA({FILTER}:{':'.join(FAILURE)})%"
     failed = {"matcher": metadata_matcher(FILTER, FAILURE, failure), "match_if_key_not_found": False}
     return {
         "filter": {"and_filter": {"filters": [DENIED, {"metadata_filter": failed}]}},
         "status_code": 401,
         "headers_to_add": [{"header": {"key": "www-authenticate", "value": challenge}}, *headers],
-        "body_format_override": {"json_format": {"error": f"this request needs a valid token: {reason}"}},
+        "body_format_override": _UNAUTHORIZED_BODY,
     }
 
 

@@ -17,7 +17,7 @@ from cryptography import x509
 from cryptography.x509.oid import NameOID
 
 from node.api.envoy.applicable_intentions import intentions_for
-from node.api.envoy.grants import EVERYTHING, NOTHING, Grant, grant_of
+from node.api.envoy.grants import EVERYTHING, NOTHING, Grant, grant_of, token_hint_of
 from node.api.envoy.permissions import headers_used
 from node.api.envoy.snapshot import Snapshot
 from node.api.envoy.types import ANY, NETWORK_RBAC_TYPE, EnvoyConfig
@@ -28,6 +28,7 @@ from raftstate.model.rows.certificates import Revocation
 from raftstate.model.rows.hosts import ANY_SUFFIX
 from raftstate.model.rows.intention import ALLOW, ALLOW_JWT, DENY, WILDCARD, Intention, precedence
 from raftstate.model.rows.jwt import JwtForwarding, JwtRequirement
+from raftstate.model.values.header_names import folded_name
 from raftstate.model.values.identity import SpiffeId
 from raftstate.model.values.name_case import name_key
 
@@ -48,6 +49,8 @@ class Decision(msgspec.Struct, frozen=True):
     """Whether the decision is made for each request instead of for the connection."""
     shadows: tuple[Source, ...]
     """Narrower sources that a higher-precedence intention overrides."""
+    token_hint: Grant = NOTHING
+    """The requests that may lack only a valid JWT; see :mod:`node.api.envoy.token_hints`."""
 
 
 class Access(msgspec.Struct, frozen=True):
@@ -68,6 +71,7 @@ def decisions(snapshot: Snapshot) -> list[Decision]:
     decided_sources: dict[Source, None] = {}
     by_service: dict[str, list[Source]] = {}
     providers = {provider.name for provider in snapshot.jwt_providers}
+    claims = frozenset(folded_name(name) for item in snapshot.jwt_providers for name in item.forwarding.header_names)
     intentions = [_fail_closed(item, providers) for item in _applicable_intentions(snapshot)]
     rules = [(source_of(item), _action(item), item.permissions, item.jwt) for item in intentions]
     if snapshot.default_allow:
@@ -83,7 +87,8 @@ def decisions(snapshot: Snapshot) -> list[Decision]:
         decided_sources[source] = None
         by_service.setdefault(service, []).append(source)
         grant = NOTHING if action == DENY else grant_of(permissions, jwt)
-        result.append(Decision(source, grant, bool(permissions or jwt), shadows))
+        hint = NOTHING if action == DENY else token_hint_of(permissions, jwt, claims)
+        result.append(Decision(source, grant, bool(permissions or jwt), shadows, hint))
     return result
 
 
@@ -104,13 +109,18 @@ def _fail_closed(intention: Intention, providers: set[str]) -> Intention:
     return msgspec.structs.replace(intention, permissions=permissions, jwt=strict(intention.jwt))
 
 
+def decisions_about(service: str, decided: Iterable[Decision]) -> list[Decision]:
+    """Return the decisions that may apply to a service's instances; all if ``service`` is empty."""
+    return [item for item in decided if _concerns(service, item.source)]
+
+
+def _concerns(service: str, source: Source) -> bool:
+    return not service or name_key(source[0]) in (name_key(service), WILDCARD)
+
+
 def policies_for(service: str, decided: Iterable[Decision], snapshot: Snapshot) -> dict[str, EnvoyConfig]:
     """Return RBAC policies with action ALLOW. If ``service`` is set, return only those for its instances."""
-
-    def concerns(source: Source) -> bool:
-        return not service or name_key(source[0]) in (name_key(service), WILDCARD)
-
-    decided = [item for item in decided if concerns(item.source)]
+    decided = decisions_about(service, decided)
     restricted = {item.source for item in decided if item.grant.parts != EVERYTHING.parts}
     shared = _shared_by_spellings(decided, restricted)
     return {
@@ -121,7 +131,8 @@ def policies_for(service: str, decided: Iterable[Decision], snapshot: Snapshot) 
                     principal(item.source, snapshot, any_case=item.source in shared),
                     [
                         principal(source, snapshot, any_case=source in restricted)
-                        for source in filter(concerns, item.shadows)
+                        for source in item.shadows
+                        if _concerns(service, source)
                     ],
                 )
             ],

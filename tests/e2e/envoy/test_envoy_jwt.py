@@ -54,6 +54,8 @@ PROVIDER = {
 }
 LOGIN = {"Providers": [{"Name": "login"}]}
 PERMISSIONS = [
+    {"Action": "deny", "HTTP": {"PathPrefix": "/closed"}},
+    {"Action": "deny", "HTTP": {"Methods": ["DELETE"]}},
     {"Action": "allow", "HTTP": {"PathPrefix": "/app/admin/open", "Methods": ["GET"]}},
     {"Action": "allow", "HTTP": {"PathPrefix": "/app/admin", "Methods": ["GET"]}, "JWT": LOGIN},
     {"Action": "allow", "HTTP": {"PathPrefix": "/app/admin/health", "Methods": ["HEAD"]}},
@@ -178,6 +180,13 @@ def test_a_rejection_has_a_challenge(get: Get) -> None:
     status, headers = get(authorization=f"Bearer {token(exp=1)}")
     assert status == 401
     assert headers["www-authenticate"].startswith('Bearer error="invalid_token"')
+
+
+def test_a_denial_that_no_token_could_lift_has_no_challenge(get: Get) -> None:
+    for method, path in (("GET", "/closed"), ("DELETE", "/")):
+        for sent in ({}, {"authorization": f"Bearer {token(exp=1)}"}, {"authorization": f"Bearer {token()}"}):
+            status, headers = get(method, path, **sent)
+            assert (status, headers.get("www-authenticate")) == (403, None), (method, path, sent)
 
 
 def test_head_needs_the_jwt_of_get_unless_its_permission_names_head(get: Get) -> None:

@@ -80,7 +80,7 @@ def _with_envoys_jwt(model: Model, request: Request, fate: Fate) -> Fate:
     """Envoy verifies every token before it decides, whether or not the request needs one."""
     if not model.uses_jwt(fate.instance[:3]):
         return fate
-    if fate.status == 403 and not role_of(request):
+    if fate.status == 403 and not role_of(request) and model.matches_on_claims(fate.instance[:3]):
         return fate._replace(status=401)
     if fate.is_allowed and role_of(fate.request):
         return fate._replace(request=with_token_consumed(fate.request))

@@ -98,6 +98,10 @@ class Model:
         """Whether any permission of a service depends on a header, or the service's JWTs set one."""
         return "'Header'" in repr(self._sources(service)) or self.uses_jwt(service)
 
+    def matches_on_claims(self, service: str) -> bool:
+        """Whether any permission of a service depends on the header that its JWTs set."""
+        return repr(CLAIM) in repr(self._sources(service))
+
     def unmatched_ids(self) -> set[str]:
         """Return the IDs of instances that are stored as the names of services."""
         names = {item["Name"] for service in ("api", "alt", "*") for item in self._sources(service)}

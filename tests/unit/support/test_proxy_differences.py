@@ -115,12 +115,12 @@ CASES = [
     ),
     Case(
         Difference.JWT_STATUS,
-        model_of([rule("deny", PathExact="/"), *SOME_NEED_JWT]),
+        model_of([on_header("deny", "x-role", Exact="admin", Invert=True), *SOME_NEED_JWT]),
         GET,
         Outcome(403),
         TO_ENVOY,
         Outcome(401),
-        (model_of([rule("deny", PathExact="/"), *SOME_NEED_JWT]), WITH_TOKEN, Outcome(403)),
+        (model_of([rule("deny", PathExact="/"), *SOME_NEED_JWT]), GET, Outcome(403)),
     ),
     Case(
         Difference.UNNEEDED_JWT,

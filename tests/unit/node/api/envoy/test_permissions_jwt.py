@@ -9,13 +9,15 @@ from typing import Any
 import pytest
 from google.protobuf.struct_pb2 import Struct
 
-from node.api.envoy import jwt, rbac
+from node.api.envoy import jwt, rbac, token_hints
 from node.api.envoy.permissions import first_match_rules
 from proxy.authz import Request, compile_policy
 from proxy.authz.claims import claim_at, claims_error
 from raftstate.model.rows.intention import HeaderMatch, HTTPMatch, Intention, Permission, with_jwt
 from raftstate.model.rows.jwt import (
+    ClaimHeader,
     HeaderLocation,
+    JwtForwarding,
     JwtLocation,
     JwtRequirement,
     NamedLocation,
@@ -196,3 +198,26 @@ def test_a_valid_token_lifts_no_denial_and_a_lost_requirement_admits_nobody() ->
         row = Intention("web", "backend", action=action, jwt=requirement)
         assert not admits(policies(row, verified()), WEB)
         assert not compile_policy([row], True).decide(WEB, "backend", "").allowed
+
+
+def test_a_token_is_asked_for_only_if_one_could_lift_the_denial() -> None:
+    is_admin = (HeaderMatch("X_Role", exact="admin"),)
+    own = permitting(
+        Permission("deny", HTTPMatch(path_prefix="/closed")),
+        Permission("allow", HTTPMatch(path_prefix="/admin", header=is_admin), jwt=JWT),
+        Permission("allow", HTTPMatch(path_prefix="/user", methods=("GET",)), jwt=JWT),
+    )
+    others = with_jwt(Intention("*", "backend", action="allow"), JWT), Intention("job", "backend", action="deny")
+    provider = SidecarJwtProvider("okta", forwarding=JwtForwarding(claim_headers=(ClaimHeader("x-role", ("role",)),)))
+    snapshot = make_snapshot(own, *others, jwt_providers=(provider,))
+
+    def is_hinted(caller: str, line: str, state: dict = MISSING) -> bool:
+        configs = (token_hints.filter_config(chain, rbac.access(snapshot), snapshot) for chain in (caller, ""))
+        request = Request.of(*line.split())
+        (result,) = {admits(decided(item["rules"]["policies"], state), Identity(caller), request) for item in configs}
+        return result
+
+    lines = ("GET /closed", "GET /admin", "GET /user", "PUT /user", "GET /other")
+    assert [line for line in lines if is_hinted("web", line)] == ["GET /admin", "GET /user"]
+    assert [is_hinted("shop", "GET /", state) for state in (MISSING, EXPIRED, verified())] == [True, True, False]
+    assert not is_hinted("job", "GET /")
