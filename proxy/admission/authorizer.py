@@ -4,7 +4,7 @@ import logging
 import time
 from typing import Final
 
-from proxy.admission.callers import Callers
+from proxy.admission.callers import REQUEST_TEXT_MAX, Callers
 from proxy.authz import Decision, Request
 from proxy.authz.intentions import denied_on_tcp_port
 from proxy.config.configuration import Configuration
@@ -99,6 +99,10 @@ class Authorizer:
                 return Decision(True, decision.intention, decision.reason, edit=decision.edit)
         if not decision.allowed and decision.key_wait is None:
             self._callers.record_denied_request(identity.name, decision, request, time.time(), me.port_name)
+            if decision.alias:
+                line = f"{request.method} {request.path}"[:REQUEST_TEXT_MAX]
+                text = f"refused {line!r} from {identity.name} as another spelling: {decision.reason}"
+                self._log.warning(f"alias {identity.service}", text)
         return decision
 
     def audit(self, identity: Identity, decision: Decision, request: Request | None = None) -> None:

@@ -11,6 +11,7 @@ intentions that name that peer, and is denied if there is none.
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 
+from proxy.authz.alias_denials import explain_alias
 from proxy.authz.jwt import JwtRejected, JwtVerifier
 from proxy.authz.jwt_locations import HeadEdit
 from proxy.authz.key_refresh import KeyWait
@@ -66,6 +67,8 @@ class Decision:
     """Whether the request matches a permission whose action is deny."""
     outcome: str = ""
     """With ``permissions``: what they decide. Unlike ``reason``, it does not name the intention."""
+    alias: str = ""
+    """If the request is refused only as an alias of a restricted one: the permission, and the exception to write."""
 
     @property
     def jwt_error(self) -> str:
@@ -187,6 +190,14 @@ class _Rule:
                     return False
         return bool(paths)
 
+    def explained(self, denial: Decision, request: Request) -> Decision:
+        """Return a denial, which says so if the request is refused only as an alias."""
+        positions = range(len(self.permissions)) if self.shortlist is None else self.shortlist.positions([request])
+        alias = explain_alias(denial.permissions, self.permissions, positions, request)
+        if not alias:
+            return denial
+        return replace(denial, reason=f"{denial.reason}: {alias}", outcome=f"{denial.outcome}: {alias}", alias=alias)
+
     def denial_by(self, permission: CompiledPermission | None) -> Decision:
         return self.unmatched if permission is None else self.invalid if permission.problem else self.denied
 
@@ -283,13 +294,19 @@ class Policy:
     def _decide_by_permissions(self, rule: _Rule, request: Request) -> Decision:
         permission = rule.first_match(request)
         if permission is None or not permission.allow:
-            return rule.denial_by(permission)
+            is_alias = permission is not None and permission.restricts_only_as_alias(request)
+            return rule.explained(rule.denied, request) if is_alias else rule.denial_by(permission)
         overrides = overriding_methods(request.method, request.headers) if rule.by_method else []
         paths = request.other_paths if rule.by_path else ()
         requirements = rule.jwt_for(permission, request)
         if overrides or paths or request.is_altered:
-            return self._decide_interpretations(rule, requirements, request, overrides, paths)
-        return self._decide_by_jwt(rule.allowed, requirements, request) if requirements else rule.allowed
+            decision = self._decide_interpretations(rule, requirements, request, overrides, paths)
+        elif requirements:
+            decision = self._decide_by_jwt(rule.allowed, requirements, request)
+        else:
+            return rule.allowed
+        may_be_alias = decision.jwt_reply is not None and requirements != permission.requirements
+        return rule.explained(decision, request) if may_be_alias else decision
 
     def _decide_interpretations(
         self,

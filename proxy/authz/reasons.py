@@ -21,8 +21,9 @@ def refusal_of(decision: Decision | None, request: str, source: str, destination
         text = f"No intention covers calls from {source} to {destination}, and the default is to deny."
         return Refusal("denied", "", text)
     subject = f"The intention from {_side(intention, 'source')} to {_side(intention, 'destination')}"
+    alias = f": {decision.alias}" if decision.alias else ""
     if decision.jwt_error:
-        text = f"{subject} requires a token for {request or 'requests'}, and {decision.jwt_error}."
+        text = f"{subject} requires a token for {request or 'requests'}, and {decision.jwt_error}{alias}."
         return Refusal("token", intention.id, text)
     if intention.ports and intention.action == DENY:
         text = f"{subject} {'denies' if intention.denies else 'allows only'} {describe_ports(intention.ports)}."
@@ -35,7 +36,7 @@ def refusal_of(decision: Decision | None, request: str, source: str, destination
     elif not request:
         text = f"{subject} has HTTP permissions, but this call was not an HTTP request."
     elif decision.by_deny_permission:
-        text = f"{subject} has a permission that denies {request}."
+        text = f"{subject} has a permission that denies {request}{alias}."
     else:
         text = f"{subject} has no permission that allows {request}."
     return Refusal("denied", intention.id, text)

@@ -6,6 +6,7 @@ same rule and stays inside that rule's prefix. Any other path is normalized, or 
 normalized form.
 """
 
+import logging
 from typing import Final
 
 from proxy.authz.request import AMBIGUITY_ADVICE, AmbiguousPath, normalize_path, plain_path_length
@@ -13,10 +14,15 @@ from proxy.filters.context import FilterContext
 from proxy.http.exchange import Exchange
 from proxy.http.pipeline import Filter
 from proxy.limits.rate_limiter import RequestLimiter
+from proxy.logs.limited_log import LimitedLog
 from proxy.matching.method_override import overriding_methods
 from proxy.message.local_reply import BAD_REQUEST, METHOD_OVERRIDE_DENIED, LocalReply
+from proxy.router.route import LABEL_CHARS_MAX, PlanRoute
 from proxy.router.router import Router
 from proxy.router.routes import Routing
+from raftstate.model.proxy.aliases import GATEWAY_EXCEPTION
+
+log = logging.getLogger("lictor.proxy.http")
 
 _AMBIGUOUS_ROUTE: Final = LocalReply(
     400,
@@ -53,6 +59,17 @@ class RouteFilter(Filter):
         self._router = router
         self._limiter = limiter
         self._normalizes = normalizes
+        self._log = LimitedLog(log)
+
+    def on_local_reply(self, exchange: Exchange, reply: LocalReply) -> LocalReply:
+        route = exchange.route
+        if isinstance(route, PlanRoute) and route.alias_of and reply.status < 429:
+            path = exchange.target.partition(b"?")[0][:LABEL_CHARS_MAX].decode("ascii", "replace")
+            text = (
+                f"refused {exchange.method_name} {path} with {reply.status}, as another spelling of {route.alias_of}"
+            )
+            self._log.warning(route.alias_of, f"{text}: {GATEWAY_EXCEPTION}")
+        return reply
 
     def on_request(self, exchange: Exchange) -> LocalReply | None:
         routing = self._router.routing

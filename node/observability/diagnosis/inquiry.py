@@ -47,6 +47,7 @@ from raftstate.entries.certificate_status import CertificateStatus, referenced_c
 from raftstate.entries.ingress_paths import IngressPath
 from raftstate.entries.kinds.http_route import HTTP_ROUTE
 from raftstate.entries.kinds.jwt_provider import JWT_PROVIDER
+from raftstate.model.proxy.aliases import GATEWAY_EXCEPTION
 from raftstate.model.proxy.plan import Plan
 from raftstate.model.proxy.sidecar import PROBE_TARGETS_MAX
 from raftstate.model.rows.ports import split_port_reference
@@ -287,7 +288,7 @@ class UrlTrace:
         exact = ingress.rule_for(url, method, plan)
         if (matched := exact or ingress.rule_for(url, method, ingress.without_header_matches(plan))) is None:
             return inquiry.reason(codes.URL_NO_RULE(service=gateway, request=request))
-        route, number, rule, match = matched
+        route, number, rule, match, alias_of, has_conflict = matched
         gates = [
             *ingress.connection_gates(inquiry.diagnosis.evidence.entries, gateway, self.listener.name),
             *ingress.rule_gates(rule, plan),
@@ -299,6 +300,10 @@ class UrlTrace:
             Step("rule", f"number {number} of the route {route}"),
             Step("filters", ", ".join(dict.fromkeys((*gates, *ingress.filters_of(rule, plan)))) or "none"),
         )
+        self.steps += (Step("spelling", f"restricted by {item}: {GATEWAY_EXCEPTION}") for item in alias_of)
+        if has_conflict or (alias_of and not rule.backends):
+            answer_text = "400, because their access rules conflict" if has_conflict else "404"
+            return inquiry.reason(codes.URL_OTHER_SPELLING(request=request, rule=alias_of[0], answer=answer_text))
         backends = [item for item in rule.backends if item.weight]
         if rule.action.redirect is not None or (backends and all(item.redirect is not None for item in backends)):
             return Reason(NOTHING, "the gateway responds with a redirect")

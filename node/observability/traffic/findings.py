@@ -22,6 +22,8 @@ class Calls(NamedTuple):
     """The keys of the destinations that are left out."""
     matches: tuple[Match, ...] = ()
     """What the requests satisfy, as they are recorded."""
+    unless: tuple[Match, ...] = ()
+    """What they do not satisfy."""
     only_peers: bool = False
     only_external: bool = False
     """Only those to services without a sidecar."""

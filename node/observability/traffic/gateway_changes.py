@@ -19,12 +19,13 @@ from node.observability.traffic.path_sets import Overlap
 from node.observability.traffic.rerouting import Arrival, arrivals, is_at, matched, origins, rewritten, routes_of
 from proxy.matching.hostnames import Hostnames
 from raftstate.entries.gateway_routes import ROUTES, AttachedRoutes, common_hosts, covers, listing_of
-from raftstate.entries.gateway_rules import compiled_rule, ingress_route
+from raftstate.entries.gateway_rules import compiled_rule, ingress_route, with_listener_jwt
 from raftstate.entries.ingress import INGRESS, default_host, is_tcp_listener, wildcard_ports
 from raftstate.entries.kinds.api_gateway import API_GATEWAY, GatewayEntry, Listener
 from raftstate.entries.kinds.http_route import HTTP_ROUTE, HttpRouteEntry
 from raftstate.entries.kinds.ingress_gateway import ALL, IngressEntry
 from raftstate.entries.kinds.tcp_route import TCP_ROUTE, TcpRouteEntry
+from raftstate.model.proxy.aliases import with_aliases
 from raftstate.model.proxy.plan import Backend, GatewayRule, Match, Plan, Route, precedence
 from raftstate.model.proxy.protocol import declared_protocol
 from raftstate.model.proxy.route_filters import RouteFilters
@@ -71,6 +72,22 @@ class Succession(NamedTuple):
     """Whether they are forwarded with another path or other headers."""
 
 
+class AliasRestriction(NamedTuple):
+    """A rule whose restrictions begin to apply to the aliases of its requests, which another rule has forwarded."""
+
+    old: Origin
+    """What has forwarded them."""
+    like: Origin
+    """The rule whose restrictions they have had."""
+    new: Origin
+    match: Match
+    """That of the new rule, as it is written."""
+    matches: tuple[Match, ...]
+    """What these requests satisfy; empty if they were forwarded with another path."""
+    unless: tuple[Match, ...]
+    """The requests that are no aliases, or have an exact rule."""
+
+
 class _Forwarding(NamedTuple):
     """One match of a gateway's rule with one of its services, for one place and hostname."""
 
@@ -88,11 +105,22 @@ class _Forwarding(NamedTuple):
     edits: str
     """All else that permissions may see. Only for comparisons."""
     origin: Origin
+    restrictions: frozenset[str]
+    """Its JWT requirement and access rules, or that it has no services. Only for comparisons."""
 
     @property
     def key(self) -> str:
-        """What it does. That stays the same if its rule only moves in the entries."""
-        return repr(self[:-1])
+        """Where it forwards. That stays the same if its rule only moves in the entries."""
+        return repr(self[:-2])
+
+    def restricts_aliases_at(self, other: _Forwarding) -> bool:
+        """Whether its restrictions apply to those of its aliases that the other takes, as in `route_index`."""
+        if not self.restrictions or self.place != other.place or self.rank >= other.rank:
+            return False
+        exact = other.route.match.path_exact
+        is_exempt = bool(exact) and exact != self.route.match.path_exact
+        shares_hosts = covers(self.host, other.host) or covers(other.host, self.host)
+        return shares_hosts and not is_exempt and bool(other.service) and self.service in ("", other.service)
 
     @property
     def selector(self) -> tuple[_Place, str, Match]:
@@ -186,6 +214,40 @@ class GatewayChange:
                     is_edited = (new.edits, new.route.prefix_rewrite) != (old.edits, old.route.prefix_rewrite)
                     yield Succession(old.origin, new.origin, _recorded_matches(old, new), gains, is_edited)
 
+    def alias_restrictions(self, *, were_literal: bool = False) -> Iterator[AliasRestriction]:
+        """Yield what may newly restrict the requests of each old forwarding, although it does not match them.
+
+        ``were_literal``: whether the old rules restricted no aliases.
+        """
+        restricting = [item for item in self._new.values() if item.restrictions]
+        before = {} if were_literal else {(item.selector, item.service): item for item in self._old.values()}
+        changed = [item for item in restricting if were_literal or not self._is_unchanged(item)]
+        affected = {old.key for old, _ in self._affected}
+        exact = [item for item in self._new.values() if item.route.match.path_exact]
+        for key, old in self._old.items():
+            candidates = restricting if key in affected else changed
+            if not candidates or not old.service or self._old_ranks[old.selector] < old.rank:
+                continue
+            takers = [self._new[key]] if key not in affected else self._takers(old, self._new.values(), "", "")[0]
+            for new in candidates:
+                if not any(
+                    new.restricts_aliases_at(item) and new.restrictions - item.restrictions for item in takers
+                ):
+                    continue
+                like = before.get((new.selector, new.service), old)
+                like = like if like.restricts_aliases_at(old) else old
+                match = new.route.match
+                aliases = with_aliases(match)
+                if new.restrictions <= like.restrictions or matched(aliases, "", "", old.route.match) is Overlap.NONE:
+                    continue
+                exceptions = (item.route.match for item in exact if _is_exception(item, new, old))
+                matches = (old.route.match, aliases) if _recorded_matches(old, old) else ()
+                yield AliasRestriction(old.origin, like.origin, new.origin, match, matches, (match, *exceptions))
+
+    def _is_unchanged(self, new: _Forwarding) -> bool:
+        old = self._old.get(new.key)
+        return old is not None and old.restrictions == new.restrictions
+
     @cached_property
     def _affected(self) -> list[tuple[_Forwarding, bool]]:
         """The old forwardings that may lose requests, each with whether it is kept."""
@@ -223,6 +285,14 @@ class GatewayChange:
                 certain.append(new)
         best = min(map(_rank, certain), default=None)
         return [new for new in possible if best is None or new.rank <= best], bool(certain)
+
+
+def _is_exception(exact: _Forwarding, restriction: _Forwarding, old: _Forwarding) -> bool:
+    """Whether an exact rule takes some aliases of a restriction, for all hosts of the old forwarding."""
+    if exact.place != old.place or exact.rank >= old.rank or not covers(exact.host, old.host):
+        return False
+    aliases = with_aliases(restriction.route.match)
+    return matched(aliases, "", "", exact.route.match) is not Overlap.NONE
 
 
 def _recorded_matches(old: _Forwarding, new: _Forwarding) -> tuple[Match, ...]:
@@ -287,9 +357,18 @@ def _rules(gateway: str, entries: Entries, places: set[_Place], named: set[str])
                     yield (
                         _Place(port, hostname),
                         hosts,
-                        rule,
+                        _at_listener(rule, listener),
                         Origin((API_GATEWAY.name, gateway), position, key, number),
                     )
+
+
+def _at_listener(rule: GatewayRule, listener: Listener) -> GatewayRule:
+    """Return a rule with the JWT requirement that is in effect."""
+    override = listener.override.jwt if listener.override is not None else None
+    jwt = override or (listener.default.jwt if listener.default is not None else None)
+    if jwt is None or not with_listener_jwt(rule, overrides=override is not None).listener_jwt:
+        return rule
+    return replace(rule, action=replace(rule.action, jwt=jwt))
 
 
 def _compiled_rules(route: HttpRouteEntry | TcpRouteEntry) -> Iterable[GatewayRule]:
@@ -322,4 +401,7 @@ def _forwarding(
     headers = [(item.host_rewrite, item.repeated_request_headers) for item in filters]
     edits = repr((service_port, paths, headers, rule.action.request_headers, backend.request_headers))
     route = Route(match, "", prefix_rewrite=rule.action.prefix_rewrite)
-    return _Forwarding(place, host, rank, service, backend.weight, route, bool(paths), edits, origin)
+    is_closed = not rule.backends and not redirects
+    settings = () if redirects else (rule.action.jwt, *rule.action.guards, is_closed)
+    restrictions = frozenset(repr(item) for item in settings if item)
+    return _Forwarding(place, host, rank, service, backend.weight, route, bool(paths), edits, origin, restrictions)

@@ -4,7 +4,7 @@ Requests are recorded where they arrive. So each is traced back through the old 
 An empty method or path is unknown.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from node.observability.traffic.decisions import Entries
@@ -115,6 +115,13 @@ def matched(match: Match, method: str, path: str, within: Match | None = None) -
         by_path = overlap(paths, regex)
     is_undecided = match.uses_headers_or_query or (match.methods and not method)
     return Overlap.SOME if is_undecided and by_path is Overlap.ALL else by_path
+
+
+def may_match(matches: Iterable[Match], unless: Iterable[Match], method: str, path: str) -> bool:
+    """Whether some requests with a method and a path may satisfy all ``matches``, and none of the others."""
+    if any(matched(match, method, path) is Overlap.NONE for match in matches):
+        return False
+    return not path or all(matched(match, method, path) is not Overlap.ALL for match in unless)
 
 
 def _path_regex(match: Match) -> str:

@@ -15,7 +15,7 @@ from node.observability.traffic.decisions import Entries
 from node.observability.traffic.egress import CHAIN_KINDS
 from node.observability.traffic.entry_fields import Fields, differences, without, without_zeros
 from node.observability.traffic.findings import Calls, ChangedEntries, Finding, calls_to, findings_of, used_targets
-from node.observability.traffic.gateway_changes import GatewayChange, Origin, Succession
+from node.observability.traffic.gateway_changes import AliasRestriction, GatewayChange, Origin, Succession
 from node.observability.traffic.path_sets import Overlap
 from node.observability.traffic.rerouting import matched, routes_of
 from node.observability.traffic.service_settings import DEFAULTS, GLOBAL, stricter_settings
@@ -34,6 +34,7 @@ from raftstate.model.values.durations import format_duration
 _LIMIT_FIELDS = tuple(field.encode_name for field in msgspec.structs.fields(GatewayLimits))
 _GATEWAY_KINDS = (API_GATEWAY.name, INGRESS, *ROUTE_KINDS, DEFAULTS, GLOBAL[0])
 """The kinds that decide which route takes a request."""
+_RESTRICTIONS = ("JWT", "ForwardAuth", "ClientAddresses")
 _Timeouts = dict[str, list[float]]
 """By field: the timeouts that some of the requests get if a rule does not set it."""
 
@@ -197,6 +198,8 @@ class GatewaySettings:
         """Yield them."""
         for succession in self._gateway.successions():
             yield from self._of_succession(succession)
+        for restriction in self._gateway.alias_restrictions():
+            yield from self._of_aliases(restriction)
         for origin in self._gateway.lost_redirects():
             entries = self._change.among((origin.gateway, origin.route))
             yield Finding(Calls(source=self._name), entries, "a RequestRedirect is removed, or gets other requests")
@@ -224,6 +227,20 @@ class GatewaySettings:
             is_http = item.old.route[0] == HTTP_ROUTE.name
             for before, after in product(_distinct(old_ways), _distinct(new_ways)):
                 yield from _way_findings(change, before, after, calls, entries, is_http=is_http)
+
+    def _of_aliases(self, item: AliasRestriction) -> Iterator[Finding]:
+        change = self._change
+        if item.new.service and item.like.route[0] == HTTP_ROUTE.name:
+            old = _restrictions(change, change.before, item.like)
+            if not differences(HTTP_ROUTE.name, old, _restrictions(change, change.after, item.new)):
+                return
+        entries = change.among((item.old.gateway, item.old.route, item.new.gateway, item.new.route))
+        entries = entries or tuple(sorted(key for key in change.keys if key[0] in _GATEWAY_KINDS))
+        calls = Calls(source=self._name)
+        if item.matches and not any(way.route.prefix_rewrite for way in self._old_ways(item.old.service)):
+            calls = calls._replace(matches=item.matches, unless=item.unless)
+        text = f"the rule for {item.match.label} also restricts other spellings, unless they have an exact rule"
+        yield from findings_of(self._calls(item.old.service, calls), entries, [text])
 
     def _ways(self, item: Succession) -> tuple[list[_Way], list[_Way]]:
         if {item.old.service, item.new.service} & {"", ALL}:
@@ -306,6 +323,12 @@ def _narrowed(change: ChangedEntries, entries: Entries, origin: Origin) -> dict[
     else:
         route = route | {"Services": backends}
     return {API_GATEWAY.name: gateway | {"Listeners": listener}, origin.route[0]: route}
+
+
+def _restrictions(change: ChangedEntries, entries: Entries, origin: Origin) -> Fields:
+    """Return an ``http-route`` with only the restrictions of a forwarding."""
+    filters = _narrowed(change, entries, origin)[HTTP_ROUTE.name]["Rules"]["Filters"]
+    return {"Rules": {"Filters": {name: filters[name] for name in _RESTRICTIONS if filters.get(name)}}}
 
 
 def _jwt(listener: Fields, filters: Fields) -> Fields | None:

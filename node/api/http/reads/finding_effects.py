@@ -12,8 +12,7 @@ from node.backend.protocol.call_rpcs import RememberedPair, ServiceEvidence
 from node.backend.selection.proxy_settings import endpoints_of
 from node.observability.traffic.findings import Calls, ChangedEntries, Finding
 from node.observability.traffic.merge import time_text
-from node.observability.traffic.path_sets import Overlap
-from node.observability.traffic.rerouting import matched
+from node.observability.traffic.rerouting import may_match
 from node.observability.traffic.simulate import DEPENDS, Effect, Gap, with_id
 from raftstate.entries.references import EntryKey
 from raftstate.model.proxy.plan import Target
@@ -107,7 +106,7 @@ class FindingRows:
         for finding in chain(own, *(self._by_source.get(key, ()) for key in ("", name_key(caller.service)))):
             calls = finding.calls
             is_reached = _is_from(calls, caller) and self._is_to(calls, pair.destination)
-            if is_reached and any(_may_match(calls, *request) for request in observed.requests):
+            if is_reached and any(may_match(calls.matches, calls.unless, *request) for request in observed.requests):
                 self._add(pair.destination, finding).pairs[pair.source] = pair
             await pause()
 
@@ -148,10 +147,6 @@ def _is_from(calls: Calls, caller: Identity) -> bool:
     if calls.only_peers:
         return bool(caller.peer)
     return not calls.source or (not caller.peer and name_key(caller.service) == name_key(calls.source))
-
-
-def _may_match(calls: Calls, method: str, path: str) -> bool:
-    return all(matched(match, method, path) is not Overlap.NONE for match in calls.matches)
 
 
 def _effect(destination: str, entries: Iterable[EntryKey], row: _Row) -> Effect:

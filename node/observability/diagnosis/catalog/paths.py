@@ -19,6 +19,7 @@ from node.observability.diagnosis.catalog.instances import (
     WRONG_ADDRESS,
 )
 from node.observability.diagnosis.findings import REFUSED, STOPPED, UNVERIFIED, WARNING, Code
+from raftstate.model.proxy.aliases import GATEWAY_EXCEPTION
 
 _CHAIN = "lictor config chain {chain!q}"
 _REGISTER = "on its host: lictor services register -name {service!q} -port PORT"
@@ -266,6 +267,10 @@ URL_NO_RULE = Code(
 )
 URL_NO_SERVICE = Code(
     "url-no-service", "route", STOPPED, "rule {number} of the route {route} has no service", "add one to its Services"
+)
+URL_OTHER_SPELLING = Code(
+    "url-other-spelling", "route", STOPPED,
+    "{request} is another spelling of {rule}, so the gateway responds with {answer}", GATEWAY_EXCEPTION,
 )
 URL_ESCAPES_PREFIX = Code(
     "url-escapes-prefix", "route", STOPPED,

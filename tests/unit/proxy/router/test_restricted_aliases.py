@@ -5,6 +5,7 @@ from typing import Any
 
 import pytest
 
+from node.observability.diagnosis.ingress import parse_url, rule_for, rule_gates
 from proxy.clusters.balancer import Balancer
 from proxy.message.head import RequestView
 from proxy.message.headers import headers_of
@@ -118,6 +119,19 @@ def test_a_rewrite_makes_no_alias_of_a_restricted_path() -> None:
     rewrite = {"URLRewrite": {"Path": "/"}}
     routing = routing_of(plan_of(rule("prefix", "/api", rewrite), rule("prefix", "/api/admin", JWT | rewrite)))
     assert [outcome(routing, path) for path in ("/apiAdmin", "/apiary")] == ["rejected", "open"]
+
+
+def test_why_knows_the_restrictions_of_an_alias() -> None:
+    other = rule("prefix", "/c/", {"ClientAddresses": {"Allow": ["10.0.0.0/8"]}})
+    plan = plan_of(rule("prefix", "/a/", JWT), rule("prefix", "/b/", None), other, rule("prefix", "/", OFFICE))
+    protected, closed, conflicting = (rule_for(parse_url(f"http://shop/{name}/x"), "GET", plan) for name in "ABC")
+    assert protected
+    assert closed
+    assert conflicting
+    assert (protected.number, rule_gates(protected.rule, plan)) == (4, ["ClientAddresses", "JWT"])
+    assert protected.alias_of == ("the rule for /a/* of the route main",)
+    assert (closed.number, closed.rule.backends) == (2, ())
+    assert [item.has_conflict for item in (protected, closed, conflicting)] == [False, False, True]
 
 
 def test_a_removed_rule_restricts_nothing() -> None:

@@ -125,6 +125,11 @@ MISTAKES: list[tuple[Entry, str]] = [
         intentions(permit("allow", PathPrefix="/"), permit("deny", PathPrefix="/admin")),
         "Sources[0].Permissions[1]: can never match: Permissions[0] comes first",
     ),
+    (intentions(permit("allow", PathPrefix="/a/"), permit("deny", PathExact="/a/b")), "only other spellings"),
+    (intentions(permit("deny", PathExact="/key"), permit("allow", PathExact="/key.pub")), "as other spellings"),
+    (intentions(permit("deny", PathPrefix="/a/"), permit("allow", PathPrefix="/A/b/")), "as other spellings;"),
+    (intentions(permit("deny", PathRegex="/[0-9]+"), permit("allow", PathExact="/1/")), ", as other spellings"),
+    (intentions(permit("deny", Methods=["GET"]), permit("allow", Methods=["HEAD"])), "comes first and denies all"),
 ]  # fmt: skip
 
 
@@ -151,6 +156,10 @@ def test_mistake_gets_one_warning(entry: Entry, text: str) -> None:
         [router({"Header": [{"Name": "x", "Prefix": "a"}, A | {"Invert": True}]})],
         [intentions(permit("deny", PathPrefix="/admin"), permit("allow", PathPrefix="/"))],
         [intentions(permit("allow", PathPrefix="/") | jwt("login"), permit("allow", PathExact="/health"))],
+        [intentions(permit("allow", PathExact="/key.pub"), permit("deny", PathExact="/key"))],
+        [intentions(permit("allow", PathExact="/a"), permit("allow", PathExact="/A"))],
+        [intentions(permit("deny", PathPrefix="/a/"), permit("allow", PathPrefix="/a"))],
+        [intentions(permit("deny", Methods=["GET"]), permit("deny", Methods=["HEAD"]))],
         [intentions(permit("allow", PathRegex=".*"), permit("allow", Methods=["CONNECT"]))],
         *([intentions(source=name)] for name in ("*", "billing", "app", "shard-b", "worker2", "edge")),
     ],

@@ -213,6 +213,27 @@ FROM_GATEWAY: Cases = [
     ([PROVIDER | {"Issuer": "other"}], ALL),
     ([limits(1, "web")], ALL),
 ]
+REST = rule("/", "api")
+EXACT = {"Matches": [{"Path": {"Match": "exact", "Value": "/orders/7"}}], "Services": [{"Name": "api"}]}
+CLOSED = {"Services": []}
+BESIDE_ALIASES = [gateway(), route(REST, ADMIN)]
+FROM_ALIASES: Cases = [
+    ([route(REST, ADMIN, rule("/Orders/", "api", JWT=JWT))], API),
+    ([route(REST, ADMIN, rule("/orders/7/", "api", ForwardAuth={"Service": "open"}))], API),
+    ([route(REST, ADMIN, rule("/Orders/", "") | CLOSED)], API),
+    ([route(REST, ADMIN, rule("/Orders/", "open", JWT=JWT))], NONE),
+    ([route(REST, ADMIN, rule("/Orders/", "api"))], NONE),
+    ([route(REST, ADMIN, rule("/Orders/", "api", JWT=JWT), EXACT)], NONE),
+    ([route(REST, ADMIN, rule("/Other/", "api", JWT=JWT))], NONE),
+    ([gateway(Default={"JWT": JWT}), route(rule("/", "api", SkipDefaultJWT=True), rule("/Orders/", "api"))], API),
+]
+PROTECTED = rule("/Orders/", "api", JWT=JWT)
+FROM_EXCEPTION: Cases = [([route(REST, PROTECTED)], API), ([route(REST, PROTECTED, EXACT, ADMIN)], NONE)]
+FROM_PROTECTED: Cases = [
+    ([route(REST, ADMIN, PROTECTED)], NONE),
+    ([route(REST, rule("/Orders/", "api"))], NONE),
+    ([route(REST, rule("/Orders/", "api", JWT=JWT, ClientAddresses={"Allow": ["10.0.0.0/8"]}))], API),
+]
 FROM_INGRESS: Cases = [
     ([ingress("api", MaxConnections=1)], API),
     ([ingress("api") | {"TLS": {"Enabled": True}}], API),
@@ -227,9 +248,12 @@ FROM_INGRESS: Cases = [
         (STRICT, FROM_STRICT),
         (CANARY, FROM_CANARY),
         (GATEWAY, FROM_GATEWAY),
+        (BESIDE_ALIASES, FROM_ALIASES),
+        ([gateway(), route(REST, PROTECTED, EXACT)], FROM_EXCEPTION),
+        ([gateway(), route(REST, PROTECTED)], FROM_PROTECTED),
         ([ingress("api")], FROM_INGRESS),
     ],
-    ids=["nothing", "strict", "canary", "gateway", "ingress"],
+    ids=["nothing", "strict", "canary", "gateway", "aliases", "exception", "protected", "ingress"],
 )
 @pytest.mark.slow
 async def test_a_field_is_in_doubt_for_the_calls_in_its_scope(

@@ -1,6 +1,6 @@
-"""Widens an RE2 expression to the aliases of its paths (:mod:`proxy.matching.path_aliases`). Pure.
+"""Widens the conditions of a restriction to the aliases of its requests (:mod:`proxy.matching.path_aliases`). Pure.
 
-It gets its letters in either case, and the endings of aliases. What it says about those on purpose keeps its meaning:
+A regex gets its letters in either case, and the endings of aliases. What it says about those keeps its meaning:
 
 - ``[A-Z]``, ``[^a-z]`` and the letters after ``(?-i)`` still tell cases apart. With ``(?i)``, the expression
   ``.*[A-Z].*`` would match every path.
@@ -9,12 +9,17 @@ It gets its letters in either case, and the endings of aliases. What it says abo
 """
 
 import re
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from functools import lru_cache
 
+from msgspec.structs import replace
+
 from raftstate.model.proxy.path_patterns import escaped
+from raftstate.model.proxy.plan import Match
 from raftstate.model.values.regex import compile_regex
 
+GATEWAY_EXCEPTION = "to exempt it, add a rule that matches exactly its path and method"
 NESTING_MAX = 20
 """A group that is nested more deeply gets the endings only as a whole."""
 
@@ -51,6 +56,21 @@ class _Item:
     quantifier: str = ""
     branches: list[list[_Item]] = field(default_factory=list)
     """The alternatives of a group."""
+
+
+def with_head(methods: Iterable[str]) -> frozenset[str]:
+    """Return the methods that a restriction of these covers, in upper case."""
+    names = frozenset(method.upper() for method in methods)
+    return names | {"HEAD"} if "GET" in names else names
+
+
+def with_aliases(match: Match) -> Match:
+    """Return a match for the same requests and their aliases. It is meant for comparing rules."""
+    methods = tuple(sorted(with_head(match.methods)))
+    if not (match.path_exact or match.path_regex) and match.path_prefix in ("", "/"):
+        return replace(match, methods=methods)
+    regex = plain_alias_regex(match.path_regex or regex_of_literal(match.path_exact, match.path_prefix))
+    return replace(match, path_exact="", path_prefix="", path_regex=regex, methods=methods)
 
 
 def alias_regex(regex: str) -> str:
