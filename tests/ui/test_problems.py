@@ -43,6 +43,33 @@ async def test_calls_that_reach_no_instance_count_toward_the_error_rate(shop: No
     await expect(page.locator("dt:text-is('Errors') + dd")).to_have_text(re.compile(r"75\s%"))
 
 
+async def test_cards_keep_their_order_while_their_rates_change(empty: Node, page: Page) -> None:
+    def deny(**rates: float) -> None:
+        backend_of(empty).traffic = meshes.traffic(
+            [meshes.refused(name, f"{name}-db", rates[name]) for name in rates]
+        )
+
+    buttons = page.get_by_role("region", name="Needs attention").get_by_role("button", name="Allow")
+    deny(web=2.0, job=1.0)
+    await page.goto("/ui/mesh")
+    await expect(buttons).to_contain_text(["web", "job"])
+    deny(web=1.0, job=2.0, cron=3.0)
+    await expect(buttons).to_have_count(3)
+    assert [text.split()[1] for text in await buttons.all_inner_texts()] == ["web", "job", "cron"]
+
+
+@pytest.mark.parametrize("allowed", [1, 3, 8])
+async def test_the_bar_of_a_denied_line_covers_no_arrow(empty: Node, page: Page, allowed: int) -> None:
+    pairs = [meshes.pair(f"web{number}", "db", 5.0, 3.0) for number in range(allowed)]
+    backend_of(empty).traffic = meshes.traffic([*pairs, meshes.refused("guest", "db", 1.0)])
+    await page.goto("/ui/mesh")
+    await expect(page.locator(".edge .tip")).to_have_count(allowed + 1)
+    spans = "(tips) => tips.map((tip) => tip.getBBox()).map(({ y, height }) => [y, y + height])"
+    ((top, bottom),) = await page.locator(".edge.refused .tip").evaluate_all(spans)
+    arrows = await page.locator(".edge:not(.refused) .tip").evaluate_all(spans)
+    assert all(end + 2 < top or bottom < start - 2 for start, end in arrows)
+
+
 async def test_without_a_quorum_the_cluster_page_shows_which_servers_are_up(shop: Node, page: Page) -> None:
     shop.agent.mesh_reports.probe_servers = AsyncMock(
         return_value=[

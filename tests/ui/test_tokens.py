@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 import pytest_asyncio
-from playwright.async_api import Browser, Page, expect
+from playwright.async_api import Browser, Page, Route, expect
 
 from raftstate.model.rows.acl import ANONYMOUS_ID, MANAGEMENT_ID
 from tests.support.api.acl import ROOT, ask, guarded
@@ -40,6 +40,37 @@ async def known(node: Node, path: str) -> Any:
     status, text, _ = await ask(node, "GET", path, ROOT)
     assert status == 200, text
     return json.loads(text)
+
+
+async def test_a_repeated_create_after_a_lost_response_makes_one_token(node: Node, manager: Page) -> None:
+    async def lose_response(route: Route) -> None:
+        await route.fetch()
+        await route.abort()
+
+    async def create_unanswered(description: str) -> None:
+        await page.goto("/ui/access")
+        await page.get_by_role("link", name="New token").click()
+        await page.get_by_label("Description").fill(description)
+        await page.get_by_label("Expires").select_option("1h")
+        await page.route("**/v1/acl/token", lose_response, times=1)
+        await create.click()
+        await expect(page.get_by_role("main")).to_contain_text("This node is not responding.")
+
+    async def robots() -> list[Any]:
+        return [row for row in await known(node, "/v1/acl/tokens") if row["Description"].startswith("robot")]
+
+    page = manager
+    create = page.get_by_role("button", name="Create")
+    await create_unanswered("robot")
+    await create.click()
+    secret = await page.get_by_role("dialog", name="Token created").locator("code").inner_text()
+    assert [row["SecretID"] for row in await robots()] == [secret]
+
+    await create_unanswered("robot 2")
+    await page.get_by_label("Description").fill("robot 3")
+    await create.click()
+    await expect(page.get_by_role("main")).to_contain_text("your earlier attempt has reached the servers")
+    assert len(await robots()) == 2
 
 
 async def test_a_policy_a_role_and_a_token_are_created(node: Node, manager: Page) -> None:

@@ -9,6 +9,7 @@ import { dialog, mayDiscard } from "../parts/dialog.js";
 import { field, form } from "../parts/form.js";
 import { ago } from "../parts/format.js";
 import { auditButton } from "../history/audit.js";
+import { operationIds } from "../history/deletion.js";
 import { icon } from "../parts/icon.js";
 import { toast } from "../parts/toast.js";
 import { accessLink, asTyped, grantFields, grantTags, grantsOf, listLink } from "./grants.js";
@@ -59,6 +60,26 @@ const handOver = (row) =>
     h("div", { class: "actions" }, h("button", { class: "button primary", type: "button", onclick: () => close() }, "Done")),
   ]);
 
+/** Return a function that creates a token. After a lost response, it repeats the request's ID, and so gets the same token. */
+function tokenCreator() {
+  let unanswered = null;
+  return async (url, body) => {
+    const [id] = unanswered ? [unanswered] : operationIds(1);
+    try {
+      const made = await send("PUT", url, body, { id });
+      unanswered = null;
+      return made;
+    } catch (error) {
+      if (error.reason === "request-id-reused") {
+        unanswered = null;
+        throw new Error("Nothing was created, because your earlier attempt has reached the servers with other values. Look for its token in the list before you try again.");
+      }
+      if (!error.status || error.status >= 500) unanswered = id;
+      throw error;
+    }
+  };
+}
+
 /** Show a token, or the form for a new one if there is no ID. */
 export async function editToken(page, id) {
   const description = field("description", "Description", { lines: 2, hint: "Who or what uses it" });
@@ -78,6 +99,7 @@ export async function editToken(page, id) {
       grants.load(row);
     },
   });
+  const [create, clone] = [tokenCreator(), tokenCreator()];
   let last = {}; // the last version, also after its deletion
 
   /** Whether the token is still this version. The API has no check-and-set for tokens. */
@@ -91,7 +113,7 @@ export async function editToken(page, id) {
         await send("PUT", path`/v1/acl/token/${id}`, body);
       });
     }
-    const made = await send("PUT", "/v1/acl/token", { ...body, ExpirationTime: last.ExpirationTime, ExpirationTTL: ends.read() || undefined });
+    const made = await create("/v1/acl/token", { ...body, ExpirationTime: last.ExpirationTime, ExpirationTTL: ends.read() || undefined });
     return showCreated(made, { replace: true });
   }
 
@@ -117,7 +139,7 @@ export async function editToken(page, id) {
   async function duplicate() {
     if (!(await mayDiscard())) return;
     try {
-      await showCreated(await send("PUT", path`/v1/acl/token/${id}/clone`, { Description: `Copy of ${nameOf(last)}` }));
+      await showCreated(await clone(path`/v1/acl/token/${id}/clone`, { Description: `Copy of ${nameOf(last)}` }));
     } catch (error) {
       toast(error.message, "bad");
     }

@@ -22,6 +22,19 @@ const SEVERITIES = { bad: "Problem", warn: "Warning", note: "Note" };
 /** Return a finding's severity as a badge, in its own colour or in `tone`. */
 const severityBadge = ({ Level }) => badge(SEVERITIES[TONES[Level]], TONES[Level]);
 
+/**
+ * Return a function that sorts problems by level, and then by when it first saw them. The server sorts by failing
+ * calls, whose rates fluctuate, so a button would move away just before it is clicked.
+ */
+export function stableOrder() {
+  const ranks = new Map();
+  const keyOf = ({ Cause, Source, Service, Node, Object: id }) => JSON.stringify([Cause, Source, Service, Node, id]);
+  return (problems) => {
+    for (const key of problems.map(keyOf)) if (!ranks.has(key)) ranks.set(key, ranks.size);
+    return problems.toSorted((a, b) => a.Level - b.Level || ranks.get(keyOf(a)) - ranks.get(keyOf(b)));
+  };
+}
+
 /** Return the cards, or false if there are no problems. `all`: do not truncate the list. */
 export function cards(problems, traffic, select, { all, showAll }) {
   const rest = all ? 0 : problems.length - LISTED_MAX;

@@ -13,7 +13,7 @@ import { EXTERNAL, isGateway, KIND_NAMES } from "../parts/kinds.js";
 import { errorStatus, loadParts, shortMs } from "./figures.js";
 import { fit } from "./fit.js";
 import { arrange, LARGE, NARROW, NARROW_VERTICAL, SMALL } from "./layout.js";
-import { line } from "./line.js";
+import { endOffsets, line } from "./line.js";
 import { isGroup } from "./compose.js";
 
 const PHONE = matchMedia("(max-width: 46rem)");
@@ -131,10 +131,12 @@ export function graph({ select, signal }) {
       size = bounds(layout, card);
       fitToWidth();
     }
-    const labelled = edgesWithLabels(card === LARGE ? links : links.filter(({ figures }) => errorStatus(figures) && !card.narrow), layout.lines);
+    const offsets = endOffsets(links, positions, layout.lines, card);
+    const paths = new Map(links.map(({ id, from, to }) => [id, line(positions.get(from), positions.get(to), layout.lines.get(id) ?? [], card, offsets.get(id))]));
+    const labelled = edgesWithLabels(card === LARGE ? links : links.filter(({ figures }) => errorStatus(figures) && !card.narrow), paths);
     const hasProblems = [...items, ...links].some((one) => ["bad", "warn"].includes(one.tone));
     svg.setAttribute("class", `${card === SMALL ? "dense" : ""} ${card.narrow ? "narrow" : ""} ${hasProblems ? "has-problems" : ""}`);
-    reconcile(edges, links, lines, createEdge, (item, edge) => drawEdge(item, edge, layout.lines.get(edge.id) ?? [], labelled.has(edge.id)));
+    reconcile(edges, links, lines, createEdge, (item, edge) => drawEdge(item, edge, paths.get(edge.id), labelled.has(edge.id)));
     reconcile(nodes, items, cards, createNode, drawNode);
     const current = nodes.get(highlights.selected) ?? nodes.get(cards.querySelector('[tabindex="0"]')?.dataset.id) ?? nodes.get(names[0]);
     for (const item of nodes.values()) set(item.element, { tabindex: item === current ? 0 : -1 });
@@ -246,11 +248,11 @@ export function graph({ select, signal }) {
   }
 
   /** Return the edges whose labels do not overlap that of a worse or busier edge. The others show theirs on hover. */
-  function edgesWithLabels(links, lines) {
+  function edgesWithLabels(links, paths) {
     const occupied = [];
     const severity = (edge) => ["warn", "bad"].indexOf(edge.tone);
     const reserveLabel = (edge) => {
-      const [x, y] = line(positions.get(edge.from), positions.get(edge.to), lines.get(edge.id) ?? [], card).middle;
+      const [x, y] = paths.get(edge.id).middle;
       const height = labelOf(edge, card).length * LABEL_LINE_HEIGHT;
       if (occupied.some((one) => Math.abs(one.x - x) < LABEL_WIDTH && Math.abs(one.y - y) < (one.height + height) / 2)) return false;
       occupied.push({ x, y, height });
@@ -270,8 +272,7 @@ export function graph({ select, signal }) {
     return { ...parts, from, to, element: s("g", { class: "edge", "aria-hidden": "true", data: { id } }, Object.values(parts)) };
   }
 
-  function drawEdge(item, edge, lanes, labelled) {
-    const { d, end, middle } = line(positions.get(edge.from), positions.get(edge.to), lanes, card);
+  function drawEdge(item, edge, { d, end, middle }, labelled) {
     for (const one of [item.line, item.flow, item.reach]) set(one, { d });
     const { tone, figures } = edge;
     if (["bad", "warn"].includes(tone) && item.tone !== tone) lines.append(item.element); // on top of the healthy lines
@@ -281,7 +282,7 @@ export function graph({ select, signal }) {
     item.line.style.setProperty("--width", `${(1.3 + Math.min(4, Math.log10(1 + figures.calls) * 1.3)).toFixed(1)}px`);
     item.flow.style.setProperty("--pace", `${figures.calls > 100 ? 0.7 : figures.calls > 5 ? 1.2 : 2.2}s`);
     const [x, y, direction] = end;
-    set(item.tip, { d: figures.blocked ? `M${x - 7 * direction} ${y - 8}v16` : `M${x - 7 * direction} ${y - 4.5}L${x} ${y}L${x - 7 * direction} ${y + 4.5}` });
+    set(item.tip, { d: figures.blocked ? `M${x - 7 * direction} ${y - 5.5}v11` : `M${x - 7 * direction} ${y - 4.5}L${x} ${y}L${x - 7 * direction} ${y + 4.5}` });
     const [left, top] = card.vertical ? middle.toReversed() : middle;
     const label = labelOf(edge, card);
     set(item.label, { transform: card.vertical ? TRANSPOSE : null });

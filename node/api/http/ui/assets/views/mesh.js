@@ -3,7 +3,7 @@ import { inDatacenter } from "../datacenters/selected.js";
 import { fill, h, patch, uid } from "../dom.js";
 import { NOT_LOADED, gapOfRow, worstGap } from "../gaps.js";
 import { busiest, compose, isGroup, withoutDeparted } from "../mesh/compose.js";
-import { cards } from "../mesh/cards.js";
+import { cards, stableOrder } from "../mesh/cards.js";
 import { affectsHealth, errorFigure, errorStatus, formatLoad, loadParts, rateCell, isAudited, isOutage, isRejected, describeFigures, shortMs, tone, total, totalsByService, unreportedServices } from "../mesh/figures.js";
 import { graph } from "../mesh/graph.js";
 import { idleLists } from "../mesh/idle.js";
@@ -34,6 +34,7 @@ export async function show(page) {
   let services = null;
   let kinds = new Map();
   let problems = [];
+  const inOrder = stableOrder();
   let shown = null;
   const gaps = { traffic: NOT_LOADED, services: NOT_LOADED };
   const incoming = incomingTotals(page, draw);
@@ -252,7 +253,7 @@ export async function show(page) {
   }
 
   onStatus((status) => {
-    problems = status.Troubles.filter(({ Cause }) => Cause !== "quorum"); // the frame shows that one
+    problems = inOrder(status.Troubles.filter(({ Cause }) => Cause !== "quorum")); // the frame shows that one
     draw();
   }, page.signal);
   await Promise.all([
