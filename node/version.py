@@ -2,7 +2,7 @@
 
 import re
 
-LICTOR_VERSION = "0.15.0"
+LICTOR_VERSION = "0.16.0"
 """The version of this release; ``pyproject.toml`` reads it from here."""
 PREVIOUS_RELEASE = "0.14.0"
 """The oldest release that can run beside this one."""

@@ -138,7 +138,7 @@ def sync(args: Args) -> None:
     Flag("socket-dir", "the directory on each node that has the agent's socket", "DIR", required=True),
     Flag("resources", "the requests and limits of those containers", "JSON"),
     Flag("metrics", "let sidecars serve their metrics at the pod's address, without authentication", switch=True),
-    example="-cluster prod -image registry.example.com/lictor:0.15.0 -socket-dir /var/lib/lictor-kubernetes/run",
+    example="-cluster prod -image registry.example.com/lictor:0.16.0 -socket-dir /var/lib/lictor-kubernetes/run",
 )
 @serving_output()
 def injector(args: Args) -> None:

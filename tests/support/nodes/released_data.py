@@ -1,6 +1,6 @@
 """The directories that releases have written: a server, a client agent, a backup, and the API's answers.
 
-    python -m tests.support.nodes.released_data 0.14.0 COMMIT
+    python -m tests.support.nodes.released_data VERSION COMMIT
 
 runs that release, and adds its archive to ``tests/data/released``. The keys and tokens in it were made for it.
 """
