@@ -4,7 +4,7 @@ import re
 
 LICTOR_VERSION = "0.16.0"
 """The version of this release; ``pyproject.toml`` reads it from here."""
-PREVIOUS_RELEASE = "0.14.0"
+PREVIOUS_RELEASE = "0.15.0"
 """The oldest release that can run beside this one."""
 CONSUL_VERSION = "1.20.0"
 CONSUL_BUILD_DATE = "2025-01-01T00:00:00Z"

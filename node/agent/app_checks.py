@@ -4,7 +4,7 @@ It appears once the app has listened, and tests the address that the sidecar dia
 namespace, the agent probes it, also after the sidecar has exited. Otherwise only a connected built-in sidecar can.
 While nobody can probe, the check keeps its last result. Once the app listens, its command's failure is cleared.
 
-The check is no part of the instance's registration. It is saved separately, in a file that release 0.14.0 ignores.
+The check is no part of the instance's registration. It is saved in a file of its own.
 """
 
 import asyncio

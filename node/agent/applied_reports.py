@@ -23,7 +23,7 @@ from node.backend.protocol.enforcement_rpcs import SETTINGS_QUERY, AppliedProxy,
 from node.backend.state_reads.live_views import View
 from node.backend.state_reads.views import split_canonical
 from node.config.agent_options import AgentOptions
-from node.errors import BadRequest, NodeError, Refused, Unsupported
+from node.errors import NodeError
 from node.tasks import wait_for_event
 from proxy.net.jobs import rounds
 from raftstate.model.rows.cluster_settings import ClusterSettings
@@ -93,8 +93,6 @@ class AppliedReports:
         report = ReportApplied(to_msgpack(rows), process=self._process, number=self._number)
         try:
             await call_operator(self._backend, report)
-        except (Unsupported, BadRequest, Refused) as error:  # by a server of 0.14.0
-            log.debug("agent: the server does not accept reports of applied configuration: %s", error)
         except NodeError as error:
             log.debug("agent: cannot report the applied configuration, retrying: %s", error)
             self._is_delivered = False
@@ -174,8 +172,6 @@ def _problem(feed: SidecarFeed, now: float) -> Reason | None:
     capabilities = feed.proxy.capabilities
     if not (capabilities.acks or capabilities.is_envoy):
         return Reason.OTHER_PROXY
-    if feed.omits_versions:
-        return Reason.OLD_PROXY
     if not feed.applied.is_stalled(now):
         return None
     return Reason.REJECTED if any(error.affects_callers for error in feed.config_errors()) else Reason.STALLED

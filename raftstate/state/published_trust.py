@@ -71,7 +71,7 @@ def revocations(store: Store, buckets: str) -> ReadResult:
 
 
 def whole_trust(store: Store, cluster: str) -> ReadResult:
-    """Like `roots`, with the revocations. It is for a cluster that runs 0.14.0, or has not finalized its upgrade."""
+    """Like `roots`, with the revocations. A cluster of 0.15.0 reads it until its upgrade is finalized."""
     result = roots(store, cluster)
     if result.value is None:
         return result

@@ -5,8 +5,7 @@ are written in a ``service-intentions`` entry, with or without ``Sources``.
 """
 
 import dataclasses
-from collections.abc import Callable, Iterable, Mapping
-from functools import cache, partial
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from cli.api.client import Api
@@ -16,13 +15,10 @@ from node.api.desired_state.rows import INTENTION, DesiredState, Row, entry_jwt_
 from node.migration.importing.shared_jwt import (
     allows,
     by_destination,
-    can_store,
-    can_store_jwt,
     destination_of,
     shared_jwt_of,
 )
 from raftstate.entries import INTENTIONS
-from raftstate.model.rows.intention import WILDCARD
 
 Jwts = Mapping[str, Any]
 """Requirements by service; None where the entry has none."""
@@ -37,39 +33,25 @@ def few_destinations(desired: DesiredState, *, prune: bool) -> list[str]:
     return [] if prune or len(services) > FEW_DESTINATIONS_MAX else sorted(services)
 
 
-def entry_jwts(api: Api) -> list[Row]:
-    """Return a row for each entry of the cluster that has a top-level JWT, or a ``Meta`` that it can store."""
-    return _entry_rows(api, cache(partial(_owns_fields, api)))
+def entry_jwts(api: Api, services: Iterable[str] = ()) -> list[Row]:
+    """Return a row for each entry that has a top-level JWT or a ``Meta``, and that the token may read.
 
-
-def _entry_rows(api: Api, owns_fields: Callable[[], bool], services: Iterable[str] = ()) -> list[Row]:
-    """Without ``services``, return the rows of all. As in a list, an entry that the token may not read is absent."""
+    Without ``services``, return the rows of all.
+    """
     found = [api.config.entry(INTENTIONS, name).find(absent=(403, 404)) for name in services]
-    rows = []
-    for entry in filter(None, found) if found else api.config.entries(INTENTIONS).rows():
-        meta = entry["Meta"] if entry.get("Meta") and owns_fields() else None
-        rows.append(entry_jwt_row(entry["Name"], entry.get("JWT"), meta))
+    entries = filter(None, found) if found else api.config.entries(INTENTIONS).rows()
+    rows = (entry_jwt_row(entry["Name"], entry.get("JWT"), entry.get("Meta") or None) for entry in entries)
     return [row for row in rows if row.fields]
-
-
-def _owns_fields(api: Api) -> bool:
-    """Whether an entry's fields are independent of its sources: the cluster has at least feature level 10."""
-    return can_store(api, entry_jwt_row(WILDCARD, None, {"probe": "probe"}))
 
 
 def plan_with_entry_jwts(api: Api, desired: DesiredState, stored: list[Row], *, prune: bool) -> list[Change]:
     """Like `plan`, but including the changes of the entries' own fields."""
-    owns_fields = cache(partial(_owns_fields, api))
     before = {}
     if INTENTION in desired.kinds:
-        before = {row.name: row for row in _entry_rows(api, owns_fields, few_destinations(desired, prune=prune))}
+        before = {row.name: row for row in entry_jwts(api, few_destinations(desired, prune=prune))}
     metas = _resulting_metas(desired, before.values(), prune=prune and not desired.empty_files)
-    if any(metas.values()) and not owns_fields():
-        for name in sorted(set(_names_with(desired.entry_metas)) - desired.fully_listed):
-            raise UsageError(f"{INTENTIONS} {name} has a Meta without Sources: add them, or finalize the upgrade")
-        metas = {}
     services = sorted({*before, *_names_with(desired.entry_jwts), *_names_with(metas)})
-    if not services or not can_store_jwt(api, services[0]):
+    if not services:
         return plan(_with_inherited_jwts(desired, [], {}, desired.entry_jwts), stored, prune=prune)
     old_jwts = {name: row.fields["JWT"] for name, row in before.items() if "JWT" in row.fields}
     jwts = _resulting_jwts(desired, old_jwts, prune=prune and not desired.empty_files)
@@ -84,7 +66,7 @@ def plan_with_entry_jwts(api: Api, desired: DesiredState, stored: list[Row], *, 
         if name in remaining_sources:
             is_needed = new.fields != (old.fields if old else {})
         elif "JWT" in new.fields:  # a batch that deletes an entry's last source removes a JWT that it does not set
-            is_needed = (name in former_sources or new != old) and owns_fields()
+            is_needed = name in former_sources or new != old
         elif desired.entry_metas.get(name):
             raise UsageError(f"{INTENTIONS} {name} has a Meta, but no source and no JWT: add one, or remove it")
         else:

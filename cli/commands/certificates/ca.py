@@ -40,7 +40,7 @@ def roots(args: Args) -> None:
 
 
 def _old_roots(api: Api) -> OldRoots | None:
-    """Return None without a leader, without ``operator:read``, and with an older release."""
+    """Return None without a leader, or without ``operator:read``."""
     try:
         return api.copy_with(wait_s=0.0).ca.old_roots().fetch()
     except UserFacingError:

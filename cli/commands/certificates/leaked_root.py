@@ -4,7 +4,7 @@ import time
 
 from cli.api.client import Api
 from cli.api.enforcement import CONFIRM_FLAG, DEFAULT_WAIT_S, print_report, repetition, wait_for_proxies
-from cli.errors import CliError, NotEnforced, Rejected, UserFacingError
+from cli.errors import NotEnforced, UserFacingError
 from cli.terminal.flags import Args, Flag, duration
 from cli.terminal.output import echo, name_list, one_line
 from cli.terminal.progress import Progress
@@ -26,12 +26,7 @@ _ROOTS = Scope(frozenset({"roots"}))
 
 def start_replacement(api: Api, *, is_forced: bool) -> CARoot:
     """Rotate, and say who is affected unless that is refused. Return the new root."""
-    try:
-        clients = api.ca.clients().fetch()
-    except Rejected as error:
-        if error.status not in (404, 405):
-            raise
-        raise CliError("nothing was changed, because this agent runs an older release: upgrade it first") from None
+    clients = api.ca.clients().fetch()
     root = api.ca.replace_leaked(is_forced=is_forced)
     _print_clients(clients)
     return root

@@ -9,7 +9,7 @@ from cli.api.client import API_FLAGS, READ_FLAGS, Api
 from cli.commands.certificates.leaked_root import POLL_S, WAIT_FLAG, WAIT_S
 from cli.errors import CliError, NotEnforced, UsageError, UserFacingError
 from cli.terminal.flags import Args, Commands, Flag
-from cli.terminal.output import echo, name_list, note, one_line, print_json
+from cli.terminal.output import echo, name_list, one_line, print_json
 from cli.terminal.progress import Progress
 from node.config.toml_text import parse_toml
 from node.host.paths import exists
@@ -97,9 +97,6 @@ def _wait_until_dropped(api: Api, wait_s: float) -> None:
                 continue
             if status.get("IsSettled"):
                 echo("No live node trusts the old CA any longer.")
-                return
-            if not status["Step"] and "IsSettled" not in status:
-                note("Warning: the old CA is dropped, but an older release cannot confirm that all nodes know it.")
                 return
             down = status.get("DownServers", [])
             cause = name_list(awaited_by(status)) or "the nodes"

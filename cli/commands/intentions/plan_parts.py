@@ -48,8 +48,7 @@ def simulate_plan(
         if progress is not None:
             progress.step = f"Simulating part {number} of {len(split.parts)}"
         request = simulation_of(split.changes_of(part), period_s)
-        if ENTRIES_JUDGED_HEADER.lower() in headers:  # an agent of release 0.14.0 rejects this field
-            request["Destinations"] = split.destinations_of(part)
+        request["Destinations"] = split.destinations_of(part)
         response = _simulate(api, {**request, **fields})
         rows = (row for row in response.json() if split.is_decided_by(part, row["Source"], row["Destination"]))
         effects.update((json.dumps(row), row) for row in rows)
@@ -63,7 +62,7 @@ def simulate_plan(
 
 def _simulate(api: Api, request: dict[str, Any]) -> Response[list[Effect]]:
     response = api.mesh.simulate(request)
-    if CALLS_SINCE_HEADER not in response.headers:
+    if ENTRIES_JUDGED_HEADER not in response.headers:
         raise CliError(f"the agent runs Lictor before {PREVIOUS_RELEASE}, and omits what it cannot judge: upgrade it")
     return response
 

@@ -11,12 +11,11 @@ from cli.commands.intentions.prediction import REMEMBERED_S, SINCE, await_report
 from cli.errors import UsageError
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import Styled, echo, name_list, note, print_json, print_table
-from raftstate.model.values.predictions import ALL_CALLS, CALLS_SINCE_HEADER, ENTRIES_JUDGED_HEADER
+from raftstate.model.values.predictions import ALL_CALLS, CALLS_SINCE_HEADER
 lazy from cli.commands.apply.command import read_desired_state
 lazy from cli.commands.apply.entry_jwt import plan_with_entry_jwts
 lazy from cli.commands.apply.spellings import replaced_spellings
 lazy from cli.commands.apply.state import current_rows
-lazy from cli.commands.intentions.older_agent import unjudged_entries
 lazy from cli.commands.intentions.plan_parts import simulate_plan
 lazy from cli.terminal.progress import Progress
 lazy from node.api.client.results import Effect
@@ -60,14 +59,11 @@ def simulate(args: Args) -> int:
     acceptances = read_acceptances(args.texts("accept"))
     api = Api.of(args)
     changes, ignored = _planned_changes(args, api)
-    of_entries = _of_entries(changes)
-    request = {**_entries(args, api, of_entries), "Default": default}
+    request = {**_entries(args, api, _of_entries(changes)), "Default": default}
     await_reports(api)
     with Progress("Simulating") as progress:
         response = simulate_plan(api, changes, period_s, request, progress)
     effects = response.json()
-    if of_entries and ENTRIES_JUDGED_HEADER not in response.headers:
-        effects += unjudged_entries(api, of_entries, period_s)
     known_since = response.headers[CALLS_SINCE_HEADER]
     if response.is_filtered:
         note(

@@ -67,8 +67,7 @@ def _directory_for(token: Authorizer, rows: tuple[MeshService, ...]) -> _Directo
 def _is_ambiguous(service: str) -> bool:
     """Whether a service's virtual address may have been resolved for another spelling.
 
-    Apps resolve names in lower case, so the calls to the address of ``DB`` may be meant for ``Db``. Until the upgrade
-    from 0.14.0 is finalized, they may also be meant for ``db``.
+    Apps resolve names in lower case, so the calls to the address of ``DB`` may be meant for ``Db``.
     """
     return service != name_key(service)
 

@@ -126,8 +126,8 @@ class SidecarStreams:
         that give the app its own network namespace. ``shared``: the process is a shared proxy.
         ``is_local``: it is known to run in the agent's network namespace. ``wraps_app``: the app is its command.
         ``is_starting``: the process has no configuration yet. ``is_local_envoy``: it is an Envoy in the agent's
-        network namespace, so that the agent can probe its app. ``network`` is a built-in proxy's `network_identity`,
-        which release 0.14.0 does not send. ``authorizer`` returns the current permissions of the sidecar's ACL token.
+        network namespace, so that the agent can probe its app. ``network`` is a built-in proxy's `network_identity`.
+        ``authorizer`` returns the current permissions of the sidecar's ACL token.
 
         Raises StreamInUse, BadDefinition, UnknownTarget, Refused.
         """
@@ -286,7 +286,6 @@ class SidecarStreams:
         sidecar = self._connected.get(sidecar_id)
         if sidecar is None or sidecar.owner.pid != pid:
             if (feed := self._draining_processes.get((sidecar_id, pid))) is not None:
-                feed.omits_versions = not ack.version
                 feed.record_applied(enforced_version)
             return False
         if not sidecar.owner.is_envoy:  # its stream waits for its drain
@@ -419,7 +418,7 @@ class SidecarStreams:
 
 
 def _app_access(network: str | None, namespace_flags: str) -> AppAccess:
-    """A proxy of release 0.14.0 cannot probe for a check, because it reports an overloaded app like a dead one."""
+    """Only a built-in proxy names its network, and can probe for a check."""
     if network is None:
         return AppAccess.NONE
     return AppAccess.AGENT if is_own_network(network) and not namespace_flags else AppAccess.SIDECAR

@@ -65,12 +65,7 @@ class TrafficReports:
         token = sidecar.feed.proxy.authorizer()
         watched = dict.fromkeys((*self._watch.breakdowns, *services_to_watch(sidecar)))
         breakdowns = tuple(name for name in watched if token.allows("service", name, READ))
-        sidecar.feed.watch = msgspec.structs.replace(
-            self._watch,
-            taps=taps,
-            breakdowns=breakdowns,
-            path_patterns=True,
-        )
+        sidecar.feed.watch = msgspec.structs.replace(self._watch, taps=taps, breakdowns=breakdowns)
 
     def follow_drain(self, sidecar: ConnectedSidecar) -> None:
         """Ask a sidecar that was just deregistered for the calls that it makes from now on."""

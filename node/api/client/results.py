@@ -942,7 +942,7 @@ class HistoryGap(TypedDict):
     Since: str
     Until: str
     Reason: str
-    LastIndex: NotRequired[int]
+    LastIndex: int
 
 
 class HistoryListing(TypedDict):

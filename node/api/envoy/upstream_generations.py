@@ -47,7 +47,7 @@ def revocations_for(upstream: SidecarUpstream, revocations: Sequence[Revocation]
         or (row.kind == "instance" and (row.service in services or (not row.service and row.value in instances)))
     )
     if not cluster:
-        return matches  # the same items as in 0.14.0, or an agent's upgrade would close its Envoys' connections
+        return matches  # with other items, an agent's upgrade would close its Envoys' connections
     # One item for each instance, because a linked cluster publishes only some of its certificates.
     on_nodes = {(row.node, row.service) for row in revocations if row.node}
     called = {(item.node, item.service_id) for item in endpoints}
@@ -187,7 +187,7 @@ class UpstreamGenerations:
         """Resume from the state that an Envoy sends. Invalid state is ignored."""
         generation, _, rest = state.partition(".")
         digest, _, rest = rest.partition(".")
-        calls, _, expulsions = rest.partition(".")  # an agent of 0.14.0 omits the last part
+        calls, _, expulsions = rest.partition(".")
         if calls != "clear":
             self.untracked.add(name)
         if digest and generation.isascii() and generation.isdigit() and len(generation) <= GENERATION_DIGITS_MAX:

@@ -141,7 +141,7 @@ class GetCallEvidence(OperatorRpc[Any], frozen=True):
     after: Cursor | None = None
     """With ``own``: the remembered calls that the calling server has."""
     sources: tuple[str, ...] | None = None
-    """Only the pairs of these callers are needed. Release 0.14.0 returns the others too."""
+    """Return only the pairs of these callers."""
 
     @classmethod
     @override

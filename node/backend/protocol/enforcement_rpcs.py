@@ -72,6 +72,7 @@ class Reason(StrEnum):
     OLD_AGENT = "old-agent"
     OLD_SERVER = "old-server"
     OLD_PROXY = "old-proxy"
+    """Only nodes of 0.15.0 send these three."""
     AUDIT = "audit"
     PERMISSIVE = "permissive"
 
@@ -221,5 +222,5 @@ class CompareApplied(OperatorRpc[list[NodeStatus]], frozen=True):
 
 
 async def get_enforcement(backend: Reads, question: GetEnforcement) -> Enforcement:
-    """Run the RPC. Raises NodeError, which is Unsupported or Refused if the leader runs 0.14.0."""
+    """Run the RPC. Raises NodeError."""
     return msgspec.convert(await call_operator(backend, question), Enforcement)

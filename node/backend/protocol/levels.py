@@ -22,7 +22,6 @@ LEVEL_UNKNOWN = "level-unknown"
 """The reason code if only servers that do not respond keep the cluster at its level."""
 LEVEL_HELD = "level-held"
 """The reason code if the upgrade has not been finalized."""
-LEVEL_REASONS = (LEVEL_UNSUPPORTED, LEVEL_UNKNOWN, LEVEL_HELD)
 RETRY_S = 0.5
 
 ServerLevels = Mapping[str, int | None]

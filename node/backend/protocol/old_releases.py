@@ -1,7 +1,6 @@
 """Recognizes the nodes that are older than the previous release. They are rejected, since they could miss a denial.
 
-Such a node supports less than `OLDEST_LEVEL`. An agent of 0.14.0 states its level when it subscribes, but not in its
-heartbeats. So the version in the catalog decides whether a heartbeat without a level counts.
+Such a node supports less than `OLDEST_LEVEL`. An agent states its level in its heartbeats and subscriptions.
 """
 
 from node.errors import NodeError

@@ -18,9 +18,7 @@ lazy from node.api.client.results import HistoryListing
 
 OBJECTS_PER_READ = 64
 URL_CHARS_MAX = 4000
-_NOT_FOUND = 404
 _NO_HISTORY = 501
-_ANY_INDEX = h.END[0]
 _HISTORY_KINDS = {METHOD: h.AUTH_METHOD, NODE: h.NODE, QUERY: h.QUERY, RULE: h.BINDING_RULE}
 _LOCAL_KINDS = LOCAL_KINDS | {KEY, METHOD, NODE, QUERY, RULE}
 _ADVICE = "To import Consul's version, add -overwrite"
@@ -110,8 +108,8 @@ def _judge(api: ApiClient, changes: Sequence[Change], is_new: Callable[[RowKey],
 
 def _read_starts(api: ApiClient) -> tuple[_Start, _Start]:
     """Return where the local changes begin, for a datacenter's own objects and for the global ones."""
-    found = api.history.import_start().find(absent=(_NOT_FOUND, _NO_HISTORY))
-    if found is None:  # 0.14.0 has no marker, so every write that was not an import's counts
+    found = api.history.import_start().find(absent=(_NO_HISTORY,))
+    if found is None:
         return _Start(), _Start()
     start = _Start(found["Index"], found["RestoredIndex"], found["OverwrittenIndex"])
     if found["WasPromoted"]:  # the history of the former primary is missing here
@@ -206,8 +204,8 @@ def _read_group(api: ApiClient, names: list[str]) -> dict[str, _Past]:
 
 
 def _missing_until(listing: HistoryListing) -> int:
-    """Return the index at which the last gap ends. An agent of 0.14.0 does not tell it."""
-    return max((gap.get("LastIndex", _ANY_INDEX) for gap in listing["Gaps"]), default=0)
+    """Return the index at which the last gap ends."""
+    return max((gap["LastIndex"] for gap in listing["Gaps"]), default=0)
 
 
 def _writes_by_object(listing: HistoryListing) -> dict[str, list[_Write]]:

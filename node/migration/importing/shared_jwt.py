@@ -3,34 +3,16 @@
 from collections.abc import Iterable
 from typing import Any
 
-from node.api.client.client import ApiClient
-from node.api.client.errors import Rejected
 from node.api.desired_state.plan import Change
-from node.api.desired_state.rows import INTENTION, Row, batch_operation, entry_jwt_row
+from node.api.desired_state.rows import INTENTION, Row, entry_jwt_row
 from raftstate.model.rows.intention import DENY
 
 
-def shared_jwt_changes(api: ApiClient, changes: Iterable[Change]) -> list[Change]:
+def shared_jwt_changes(changes: Iterable[Change]) -> list[Change]:
     """If all imported sources of a service share a JWT, return the change that sets it on the entry."""
     sources = by_destination(change.after for change in changes if change.after is not None)
     shared_jwts = {name: jwt for name, rows in sources.items() if ":" not in name and (jwt := shared_jwt_of(rows))}
-    if not shared_jwts or not can_store_jwt(api, min(shared_jwts)):
-        return []
     return [Change(None, entry_jwt_row(name, jwt)) for name, jwt in shared_jwts.items()]
-
-
-def can_store_jwt(api: ApiClient, service: str) -> bool:
-    """Whether the agent and all servers are new enough to store a top-level JWT separately from the sources."""
-    return can_store(api, entry_jwt_row(service, None))
-
-
-def can_store(api: ApiClient, entry: Row) -> bool:
-    """Whether the agent and all servers are new enough to store these fields of a ``service-intentions`` entry."""
-    try:
-        api.config.check_batch([batch_operation(entry)])
-    except Rejected as error:
-        return error.status not in (400, 409)  # a token that may only read gets 403, also in a dry run
-    return True
 
 
 def shared_jwt_of(sources: Iterable[Row]) -> Any:

@@ -42,7 +42,7 @@ def write_changes(api: ApiClient, changes: Sequence[Change]) -> list[Skipped]:
     api = _importing(api)
     rejected: list[Skipped] = []
     batched = [item for item in changes if item.row.kind not in (*_SINGLE_KINDS, KEY)]
-    for group in (batched, shared_jwt_changes(api, batched), [item for item in changes if item.row.kind == KEY]):
+    for group in (batched, shared_jwt_changes(batched), [item for item in changes if item.row.kind == KEY]):
         for batch in split_batches(group):
             rejected += _write_batch(api, batch)
     for change in _replaced_first(changes):

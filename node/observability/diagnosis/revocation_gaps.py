@@ -1,7 +1,7 @@
 """Revocations that do not reach a linked cluster. Both ``status`` and a new revocation report them."""
 
 from node.backend.interface import ReadMode, Reads
-from node.errors import Refused, Unsupported
+from node.errors import Refused
 from node.observability.diagnosis.catalog import cluster as codes
 from node.observability.diagnosis.findings import Finding
 from raftstate.model.rows.linked_trust import FULL, REVOCATION_BYTES_MAX, THROTTLED, TRUST_BYTES_MAX, RevocationGap
@@ -12,7 +12,7 @@ async def read_gaps(backend: Reads, mode: ReadMode = "stale") -> list[Revocation
     """Return the gaps in both directions. Raises NodeError."""
     try:
         return (await backend.query("connect.revocation_gaps", mode=mode)).decode(list[RevocationGap])
-    except Unsupported, Refused:  # a server of 0.14.0 may require more permissions for an unknown query
+    except Refused:  # by another datacenter, which checks the token
         return []
 
 

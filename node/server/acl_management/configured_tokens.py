@@ -44,7 +44,7 @@ class ConfiguredTokens:
             raise BadRequest(
                 f"this token is in the configuration of {', '.join(servers)}, and would remain a management token "
                 "there. First replace it in acl_token_file or acl.tokens.initial_management, and reload each of "
-                "those servers, or restart one that runs 0.14.0. After `lictor setup`, run this there instead: "
+                "those servers. After `lictor setup`, run this there instead: "
                 "lictor setup rotate-token"
             )
 

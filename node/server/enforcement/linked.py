@@ -45,7 +45,7 @@ def _has_trust(store: Store, origin: Origin) -> bool:
 
 
 def _copy_of(store: Store, trust: LinkedTrust) -> RevocationBuckets:
-    """Return a cluster's revocations. They are a part of its row until the upgrade is finalized."""
+    """Return a cluster's revocations. In old data, they are a part of its row until they are copied again."""
     if (stored := store.linked_revocations.by_cluster.get(trust.cluster)) is not None:
         return stored
     copy = RevocationBuckets()

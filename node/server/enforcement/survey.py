@@ -23,7 +23,7 @@ from node.backend.protocol.enforcement_rpcs import (
     State,
 )
 from node.backend.protocol.wire import OperatorRequest, encode
-from node.errors import NodeError, Unsupported
+from node.errors import NodeError
 from node.multicluster.replication.local import LocalDatacenter
 from node.server.enforcement.linked import ARRIVAL_KEYS, has_arrived, origin_of
 from node.server.enforcement.reports import AppliedReports
@@ -132,24 +132,21 @@ class Surveys:
         """Return the verdicts by node."""
         others = (self._ask(*server, request) for server in self._other_servers())
         responses = await gather(self._reports.compare(request), *others)
-        reported = _newest_reports([item for items in responses for item in items or ()])
-        has_old_servers = None in responses
+        reported = _newest_reports([item for items in responses for item in items])
         found = {}
         for node in {*registered, *reported} if request.nodes is None else request.nodes:
             store = self._datacenter.store
             rows = [row for row in registered.get(node, ()) if (node, row.id) in store.services.rows]
             statuses = reported.get(node, ())
-            found[node] = [*verdicts_of(store, node, rows, statuses, self._age_s, has_old_servers=has_old_servers)]
+            found[node] = [*verdicts_of(store, node, rows, statuses, self._age_s)]
             await pause()
         return found
 
-    async def _ask(self, server: str, address: str, request: CompareApplied) -> list[NodeStatus] | None:
-        """Return another server's reports; None if it runs 0.14.0. If it is down, its agents report elsewhere."""
+    async def _ask(self, server: str, address: str, request: CompareApplied) -> list[NodeStatus]:
+        """Return another server's reports. If it is down, its agents report elsewhere."""
         body = encode(OperatorRequest(request.spec.name, encode_rpc(request), forwarded=True))
         try:
             response = await self._ask_server(server, address, body, SERVER_TIMEOUT_S)
-        except Unsupported:
-            return None
         except NodeError as error:
             log.debug("server: %s did not respond to %s: %s", server, request.spec.name, error)
             return []

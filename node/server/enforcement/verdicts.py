@@ -11,7 +11,6 @@ from raftstate.model.rows.catalog import (
     CRITICAL,
     SERF_HEALTH,
     STREAM_CHECK,
-    VERSION_META,
     Check,
     ServiceInstance,
     is_agent_down,
@@ -19,8 +18,6 @@ from raftstate.model.rows.catalog import (
 )
 from raftstate.state.catalog_tables import destination_of
 from raftstate.state.store import Store
-
-_RELEASE_WITHOUT_REPORTS = "0.14."
 
 
 class Verdict(msgspec.Struct, frozen=True):
@@ -38,8 +35,6 @@ def verdicts_of(
     registered: Sequence[ServiceInstance],
     reported: Sequence[ProxyStatus],
     age_s: Callable[[int], float],
-    *,
-    has_old_servers: bool,
 ) -> Iterator[Verdict]:
     """Yield a verdict for each affected proxy that is in the catalog, or that a live agent has reported.
 
@@ -50,21 +45,17 @@ def verdicts_of(
         return
     liveness = store.checks.rows.get((node, SERF_HEALTH))
     has_failed = liveness is not None and is_agent_down(liveness)
-    is_old = row.meta.get(VERSION_META, "").startswith(_RELEASE_WITHOUT_REPORTS)
-    statuses = {} if is_old else _by_id(reported)
+    statuses = _by_id(reported)
     for proxy in registered:
         checks = store.checks.by_instance.get((node, proxy.id), {})
         status = _status_of(proxy, checks, statuses.pop(proxy.id, None), age_s, has_agent=liveness is not None)
-        if _is_behind(status) and (is_old or has_old_servers):
-            status = replace(status, reason=Reason.OLD_AGENT if is_old else Reason.OLD_SERVER)
-        elif _is_behind(status) and has_failed:
+        if _is_behind(status) and has_failed:
             status = replace(status, reason=Reason.HOST_FAILED)
         needs_port = status.reason is Reason.HOST_FAILED or (status.reason is not None and not _may_run(status))
         yield Verdict(node, status, (proxy.address or row.address, proxy.port) if needs_port else None)
     # These are draining, or may start from the agent's cache, or their registration is on its way.
     for status in () if has_failed or liveness is None else statuses.values():
-        is_excused = has_old_servers and _is_behind(status)
-        yield Verdict(node, replace(status, reason=Reason.OLD_SERVER) if is_excused else status)
+        yield Verdict(node, status)
 
 
 def with_port(verdict: Verdict, port: Port) -> Verdict:

@@ -60,12 +60,8 @@ class RevocationCopier:
     def _stored(self) -> RevocationBuckets:
         return self._store().linked_revocations.by_cluster.get(self._cluster) or RevocationBuckets()
 
-    async def copy_list(self, trust: MeshTrust) -> str:
-        """Store the differences from a whole list. Return the state of the copy. Raises NodeError."""
-        return await self._replace(range(BUCKETS), trust.revocations)
-
     async def copy_changes(self, trust: MeshTrust) -> str:
-        """Like `copy_list`, but read only the buckets whose digests differ."""
+        """Store the buckets whose digests differ. Return the state of the copy. Raises NodeError."""
         digests = trust.revocation_digests
         if len(digests) != BUCKETS:
             raise Refused(f"it has sent {len(digests)} digests of its revocations, and not {BUCKETS}")

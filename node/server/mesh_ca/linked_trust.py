@@ -11,7 +11,7 @@ A root with the subject of another cluster's root is rejected, because OpenSSL f
 import asyncio
 import logging
 import math
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Callable, Iterable
 from contextlib import aclosing, suppress
 from typing import Any, cast
 
@@ -22,7 +22,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from msgspec.structs import replace
 
 from node.backend.interface import Backend, backend_of
-from node.errors import NodeError, Refused
+from node.errors import NodeError, Refused, Unsupported
 from node.host.x509 import are_confusable
 from node.jobs import ServerJob
 from node.server.mesh_ca.linked_revocations import RevocationCopier, WriteBudget
@@ -32,7 +32,6 @@ from proxy.net.jobs import record_success, rounds
 from raftstate.errors import RaftError
 from raftstate.model.rows.linked_trust import (
     COMPLETE,
-    REVOCATION_ROWS_LEVEL,
     THROTTLED,
     TRUST_BYTES_MAX,
     LinkedTrust,
@@ -43,8 +42,6 @@ from raftstate.model.wire import from_fields_of, to_msgpack
 from raftstate.replica.replica import Replica
 from raftstate.state.certificate_authority import ROOTS_MAX
 from raftstate.state.commands import DeleteLinkedTrust, SetLinkedTrust
-from raftstate.state.levels import KEY as LEVEL_KEY
-from raftstate.state.levels import level_of
 from raftstate.state.linked_trust import (
     LINK_KEYS,
     LinkedCluster,
@@ -66,9 +63,6 @@ NAME_CHARS_MAX = 128
 """How many of a peer's services get a virtual address, and the longest name of one."""
 _FAILURES = (NodeError, RaftError, msgspec.ValidationError)
 
-type Copy = Callable[[MeshTrust], Awaitable[str]]
-"""Stores the revocations as rows, and returns the state of the copy."""
-
 
 class TrustFollower:
     """Keeps the table of linked clusters' trust current."""
@@ -79,7 +73,7 @@ class TrustFollower:
         self._datacenter = datacenter.lower()
         self._tasks = Tasks("linked trust")
         self._wake = asyncio.Event()
-        self._following: dict[tuple[str, LinkedCluster, bool], asyncio.Task[Any]] = {}
+        self._following: dict[tuple[str, LinkedCluster], asyncio.Task[Any]] = {}
         self._is_running = False
         self._unsubscribe: Callable[[], None] = lambda: None
 
@@ -94,7 +88,7 @@ class TrustFollower:
         def on_change(*_: object) -> None:
             loop.call_soon(self._changed)
 
-        self._unsubscribe = self._replica.watches.listen([*LINK_KEYS, ("kv", LEVEL_KEY)], on_change)
+        self._unsubscribe = self._replica.watches.listen(LINK_KEYS, on_change)
         self._replica.on_leader(on_change)
         self._changed()
 
@@ -116,8 +110,7 @@ class TrustFollower:
             is_leader = self._replica.is_leader
             links = linked_clusters(self._store) if is_leader else {}
             links.pop(self._datacenter, None)
-            has_rows = level_of(self._store) >= REVOCATION_ROWS_LEVEL
-            wanted = {(cluster, link, has_rows) for cluster, link in links.items()}
+            wanted = links.items()
             for key in self._following.keys() - wanted:
                 self._following.pop(key).cancel()
             for key in wanted - self._following.keys():
@@ -136,15 +129,13 @@ class _LinkFollower:
     """Follows one linked cluster."""
 
     def __init__(
-        self, replica: Replica, backend: Backend, datacenter: str, cluster: str, link: LinkedCluster, has_rows: bool
+        self, replica: Replica, backend: Backend, datacenter: str, cluster: str, link: LinkedCluster
     ) -> None:
-        """``has_rows``: whether this cluster's level allows a row for each revocation."""
         self._replica = replica
         self._backend = backend
         self._params = {} if peer_of(cluster) else {"cluster": datacenter}
         self._cluster = cluster
         self._link = link
-        self._has_rows = has_rows
         self._budget = WriteBudget()
         self._copier = RevocationCopier(cluster, backend, lambda: self._store, self._budget)
         self._has_leader_since = math.inf
@@ -165,18 +156,11 @@ class _LinkFollower:
         """Runs until it is cancelled."""
         while True:
             try:
-                if self._has_rows:
-                    try:
-                        await self._follow("link.roots", self._copier.copy_changes)
-                    except _FAILURES as error:  # the other cluster may run 0.14.0
-                        log.debug("ca: cannot read the changes of %s: %s", describe_cluster(self._cluster), error)
-                        await self._follow("link.trust", self._copier.copy_list)
-                else:
-                    await self._follow("link.trust", None)
+                await self._follow()
             except TimeoutError:
                 continue  # a new subscription repeats the last result, without crossing the link
             except _FAILURES as error:
-                self._log(str(error), logging.WARNING if isinstance(error, Refused) else logging.DEBUG)
+                self._log(str(error), logging.WARNING if isinstance(error, Refused | Unsupported) else logging.DEBUG)
                 self._has_leader_since = math.inf
                 with suppress(NodeError, RaftError, TimeoutError):  # the next attempt repeats it
                     await self._save_outage()
@@ -188,10 +172,10 @@ class _LinkFollower:
         log.log(level, "ca: cannot update the mesh roots or revocations of %s: %s", place, problem)
         self._last_problem = problem
 
-    async def _follow(self, query: str, copy: Copy | None) -> None:
-        """Store each result of a query. Return if the whole list is no longer needed."""
+    async def _follow(self) -> None:
+        """Store each change of the roots and revocations."""
         loop = asyncio.get_running_loop()
-        events = backend_of(self._backend, self._cluster).subscribe(query, self._params)
+        events = backend_of(self._backend, self._cluster).subscribe("link.roots", self._params)
         async with aclosing(cast(Any, events)):
             wait_s = None
             while True:
@@ -199,41 +183,26 @@ class _LinkFollower:
                     event = await anext(events)
                 self._has_leader_since = min(self._has_leader_since, loop.time()) if event.has_leader else math.inf
                 for value in event.upserts.values():
-                    trust = msgspec.convert(value, MeshTrust)
-                    await (self._save_whole(trust) if copy is None else self._save_with_rows(trust, copy))
+                    await self._save_trust(msgspec.convert(value, MeshTrust))
                     record_success()
-                    if self._has_rows and query == "link.trust" and trust.revocation_digests:
-                        return
                 if not event.has_leader:
                     await self._save_outage()
                 row = self._stored
                 is_settled = row is not None and row.is_working and row.revocation_state != THROTTLED
                 wait_s = RECHECK_S if event.has_leader and not is_settled else None
 
-    async def _save_with_rows(self, trust: MeshTrust, copy: Copy) -> None:
+    async def _save_trust(self, trust: MeshTrust) -> None:
         """New roots never wait for revocations. But a new link is not trusted before its revocations are stored."""
         row = self._row_of(trust)
         if (old := self._stored) is not None:
             await self._save(replace(row, revocations=old.revocations, revocation_state=old.revocation_state))
-        state = await copy(trust)
+        state = await self._copier.copy_changes(trust)
         kept = old.revocations if old is not None and state != COMPLETE else ()  # from before the upgrade
         await self._save(replace(row, revocations=kept, revocation_state=state))
         if state == COMPLETE:
             self._last_problem = ""
         else:
             self._log(f"the copy of its revocations is {state}; see `lictor status`")
-
-    async def _save_whole(self, trust: MeshTrust) -> None:
-        """Store the revocations in the cluster's row. If they do not fit, keep the last ones that did."""
-        row = replace(self._row_of(trust), acknowledged_bundle="", acknowledged_revocations="")
-        if len(to_msgpack(row)) <= TRUST_BYTES_MAX:
-            self._last_problem = ""
-        else:
-            self._log(f"its revocations exceed {TRUST_BYTES_MAX // 1024} KiB: run `lictor upgrade -finalize`")
-            if (old := self._stored) is None:
-                return
-            row = replace(row, revocations=old.revocations)
-        await self._save(row)
 
     def _row_of(self, trust: MeshTrust) -> LinkedTrust:
         names = [name for name in trust.exported_services if 0 < len(name) <= NAME_CHARS_MAX and name.isprintable()]

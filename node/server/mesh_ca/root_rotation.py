@@ -109,7 +109,7 @@ class RootRotations:
         proxies = (await get_enforcement(self._backend, question)).proxies
         behind = tuple(item for item in proxies if item.reason.state is State.BEHIND)
         store = self._store()
-        current = ("", bundle_fingerprint(store))  # a cluster of 0.14.0 acknowledges none
+        current = ("", bundle_fingerprint(store))  # a cluster that has stored no roots acknowledges none
         clusters = tuple(
             row.cluster for row in trusted_rows(store) if row.is_working and row.acknowledged_bundle not in current
         )

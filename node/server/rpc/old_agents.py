@@ -15,7 +15,7 @@ from raftstate.state.commands import RegisterNode
 
 log = logging.getLogger("lictor.server")
 
-UNREPORTED_VERSION = "0.13 or older"
+UNREPORTED_VERSION = "0.14 or older"
 
 
 class OldAgents:
@@ -28,14 +28,8 @@ class OldAgents:
         self._correcting: set[str] = set()
 
     def is_rejected(self, node: str, heartbeat: Heartbeat) -> bool:
-        """Whether a heartbeat must not count, so that its node fails and callers avoid it.
-
-        The agent still gets replies. Otherwise, it could not report its version once it is upgraded to 0.14.0.
-        """
+        """Whether a heartbeat must not count, so that its node fails and callers avoid it."""
         if heartbeat.level >= OLDEST_LEVEL:
-            return False
-        row = self._row(node)
-        if row is None or not last_ran_old_release(row):
             return False
         self._log_once(node)
         return True

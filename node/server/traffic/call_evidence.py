@@ -13,7 +13,7 @@ from node.backend.protocol.call_rpcs import (
     ReportedCalls,
     ServiceEvidence,
 )
-from node.observability.traffic.call_memory import cleaned_pair, known_since, merged_coverage, merged_pair
+from node.observability.traffic.call_memory import known_since, merged_coverage, merged_pair
 from node.security.ca.signing import ROOT_DAYS
 from raftstate.model.proxy.protocol import protocol_of
 from raftstate.model.rows.catalog import KIND_TERMINATING_GATEWAY, ServiceInstance
@@ -31,7 +31,7 @@ def evidence_of(store: Store, request: GetCallEvidence, parts: Sequence[Reported
     """Return the evidence that the servers' ``parts`` give."""
     pairs: dict[tuple[str, str], RememberedPair] = {}
     for part in parts:
-        for pair in map(cleaned_pair, part.pairs):
+        for pair in part.pairs:
             key = pair.source, pair.destination
             pairs[key] = merged_pair(pairs[key], pair) if key in pairs else pair
     endpoints = store.services.by_destination

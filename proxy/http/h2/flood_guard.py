@@ -23,8 +23,7 @@ RESETS_UNCHECKED: Final = 64
 def risks_disconnection(resets: int, open_streams: int, opened: int) -> bool:
     """Whether a server might take a connection for a flood if it gets one more stream, and all are then cancelled.
 
-    ``resets``: how many of the ``opened`` streams were reset before their response. A sidecar of release 0.14.0
-    forgives none.
+    ``resets``: how many of the ``opened`` streams were reset before their response.
     """
     if resets < RESETS_UNCHECKED:
         return False

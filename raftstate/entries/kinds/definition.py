@@ -37,7 +37,7 @@ class Kind(msgspec.Struct, frozen=True):
     write: Permission
     editor: EditorHelp
     level: int = 0
-    """The feature level that it requires. A new kind gets the current `raftstate.model.levels.LEVEL`."""
+    """The feature level that it requires. See `raftstate.model.levels`."""
     destination_fields: tuple[str, ...] = ()
     """The paths of the fields that name destination services, such as ``Routes.Destination.Service``.
 

@@ -242,8 +242,6 @@ class Target(Wire, frozen=True):
     """The named port that calls go to, instead of the default one."""
     port_protocols: tuple[tuple[str, str], ...] | msgspec.UnsetType = msgspec.UNSET
     """The protocols that are set for the service's ports. Only its instances tell which port is the default."""
-    any_element: bool | msgspec.UnsetType = msgspec.UNSET
-    """Without it, an agent of 0.14.0 requires a negated filter to hold for all elements of a list."""
 
     @property
     def subset_filter(self) -> str:

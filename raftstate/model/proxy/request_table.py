@@ -204,7 +204,7 @@ def _may_compare(method: str, path: str) -> bool:
 
 
 def cleaned_requests(requests: tuple[ObservedRequest, ...]) -> tuple[ObservedRequest, ...]:
-    """Replace the secrets that a sidecar or a server of release 0.14.0 has left in some rows."""
+    """Replace the secrets that release 0.14.0 has stored in some rows."""
     for item in requests:
         text = item.pattern or item.path
         if without_secrets(item.method, text) != text:

@@ -37,7 +37,7 @@ class MeshTrust(Wire, frozen=True):
     exported_services: tuple[str, ...] = ()
     """For a peer: the names of the services that it may call."""
     revocation_digests: tuple[int, ...] = ()
-    """See `raftstate.state.revocation_buckets`. 0.14.0 sends none of the fields from here on."""
+    """See `raftstate.state.revocation_buckets`."""
     acknowledged_bundle: str = ""
     """The fingerprint of all the reader's roots, as this cluster has stored them."""
     acknowledged_revocations: str = ""
@@ -70,7 +70,7 @@ class LinkedTrust(Row, frozen=True):
     revocation_state: str = ""
     """The state of this cluster's copy of the revocations. Empty below `REVOCATION_ROWS_LEVEL`."""
     acknowledged_bundle: str = ""
-    """The fingerprint of all local roots that the other cluster trusts. Empty if it runs 0.14.0."""
+    """The fingerprint of all local roots that the other cluster trusts."""
     acknowledged_revocations: str = ""
     """The state of the other cluster's copy of the local revocations."""
 

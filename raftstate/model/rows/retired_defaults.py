@@ -1,13 +1,9 @@
 """Former new defaults (`raftstate.model.rows.new_defaults`), which now apply in every cluster.
 
-Their names are still recorded, and ``NewDefaults`` may still hold them, but this release follows neither. Nodes of
-0.14.0 follow the record for `FILTER_ANY_ELEMENT` until they are upgraded, and again after a rollback. The leader
-leaves the record alone: a node that disagrees only keeps the former behavior for its own proxies and requests.
+Their names are still recorded, and ``NewDefaults`` may still hold them, but this release follows neither.
 """
 
 from typing import NamedTuple
-
-FILTER_ANY_ELEMENT = "filter-any-element"
 
 
 class RetiredDefault(NamedTuple):
@@ -77,7 +73,7 @@ RETIRED_DEFAULTS = {
             "add ?keep-separate-checks to the request",
         ),
         RetiredDefault(
-            FILTER_ANY_ELEMENT,
+            "filter-any-element",
             "in filters, !=, not in, not matches and is empty hold if they hold for any element of a list",
             'negate the whole comparison, as in: not Checks.Status == "critical"',
         ),

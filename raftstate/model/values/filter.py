@@ -127,19 +127,6 @@ def compile_filter(expression: str, is_undefined: Callable[[Comparison], bool] |
     return matches
 
 
-def may_select_in_list(expression: str) -> bool:
-    """Whether an expression over typed rows may test the elements of a list."""
-    return any(field in expression for field in LIST_FIELDS)
-
-
-def negates_in_list(expression: str) -> bool:
-    """Whether a negated operator or ``is empty`` tests the elements of a list. Raises :class:`BadFilter`."""
-    compile_filter(expression)
-    trees = _parser().parse(expression).iter_subtrees()
-    negations = [tree for tree in trees if tree.data == "empty" or tree.data.startswith("not_")]
-    return any(LIST_FIELDS.intersection(item.path[:-1]) for tree in negations for item in _comparisons(tree))
-
-
 def comparisons(expression: str) -> list[Comparison]:
     """Return all comparisons of an expression. Raises :class:`BadFilter`."""
     compile_filter(expression)

@@ -11,7 +11,7 @@ ALL_CALLS = "all"
 LOST_CALLS_S = 3600.0
 """For how long a prediction is in doubt after calls were lost."""
 ENTRIES_JUDGED_HEADER = "X-Lictor-Entries-Judged"
-"""Says that a changed field is ``depends`` unless it is harmless or judged. Release 0.14.0 does not send it."""
+"""Says that a changed field is ``depends`` unless it is harmless or judged. The commands require it."""
 
 ID_CHARS = 12
 _TIME = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9:.]+Z")

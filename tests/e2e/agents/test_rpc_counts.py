@@ -166,7 +166,6 @@ async def test_a_revocation_counts_once_the_agent_has_seen_a_later_write(
 async def test_the_answers_are_the_same_if_the_server_reads_nothing_ahead(
     site: Datacenter, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """That is what a server of 0.14.0 does."""
     by_id = {"Kind": "service-intentions", "Name": "api", "Sources": [{"Name": "web-1", "Action": "deny"}]}
     requests = [
         ("PUT", "config", by_id),

@@ -27,13 +27,10 @@ from node.processes.sidecar.upstreams import UpstreamSpec
 from node.server.enforcement.reports import HOLD_S
 from node.server.mesh_ca import linked_revocations
 from proxy.control.stream import UpdateStream
-from raftstate.model.levels import LEVEL
 from raftstate.model.proxy.sidecar import SidecarAck
 from raftstate.model.proxy.sidecar_headers import Capabilities
-from raftstate.model.rows.catalog import SERF_HEALTH, VERSION_META
+from raftstate.model.rows.catalog import SERF_HEALTH
 from raftstate.state import changes
-from raftstate.state.commands import KVDelete, KVSet
-from raftstate.state.levels import HOLD_KEY, KEY
 from tests.support.nodes.enforcing import Site, site
 from tests.support.nodes.peering import peer
 from tests.support.ports import free_ports
@@ -209,9 +206,6 @@ async def test_what_cannot_be_confirmed_is_never_called_enforced(
         error: Exception
         with monkeypatch.context() as patch:
             patch.setattr("node.api.http.endpoints.enforcement.get_enforcement", fail)
-            error = Unsupported("unknown operator RPC")
-            await warns("cannot confirm that the proxies have applied this: a server runs an older release", *DENY)
-            await mesh.silent("intentions", "create", "-deny", "web", "cache")
             error = NoLeader()
             await warns("cannot confirm that the proxies have applied this", *DENY, "-confirm-within=300ms")
 
@@ -220,12 +214,6 @@ async def test_what_cannot_be_confirmed_is_never_called_enforced(
         with socket.create_server(("", 0)) as other_proxy:
             await mesh.register("db-2", Connect={"SidecarService": {"Port": other_proxy.getsockname()[1]}})
             await warns("cannot confirm: client-1 (db-2-sidecar-proxy): the proxy does not report", *DENY)
-
-        monkeypatch.setattr("node.agent.agent.LICTOR_VERSION", "0.14.0")
-        mesh.agent().reload(mesh.dc1.config.node("client-1"))
-        nodes = (await mesh.dc1.leader()).core.store().nodes.rows
-        await eventually(lambda: nodes["client-1"].meta[VERSION_META], equals="0.14.0")
-        await warns(f"cannot confirm: {DB}: the agent runs an older release", *DENY)
 
 
 async def test_a_restore_and_the_pruning_of_tombstones_raise_no_alarm(
@@ -596,20 +584,3 @@ async def test_a_new_process_confirms_nothing_while_the_old_one_serves_without_a
             await mesh.enforced(*DENY)
         finally:
             await mesh.stop("new")
-
-
-@pytest.mark.slow
-async def test_a_datacenter_confirms_revocations_before_its_upgrade_is_finalized(tmp_path: Path) -> None:
-    async with site(tmp_path, datacenters=2, clients=0) as mesh:
-        other = mesh.datacenters["dc2"]
-        leader = await other.leader()
-        await eventually(lambda: leader.level.current == LEVEL)
-        for command in (KVDelete(HOLD_KEY), KVSet(KEY, b"10")):
-            (await leader.backend.apply(command)).unwrap()
-        await other.stop()
-        await other.start()
-        await mesh.datacenters.wait_for_mesh()
-        await mesh.start("db-1", "server-1", "dc2")
-        for name in ("web", "job"):
-            await mesh.enforced("identity", "revoke", "-service", name)
-        assert not (await other.leader()).core.store().linked_revocations.rows

@@ -12,16 +12,14 @@ import pytest
 from node.agent.proxy_config.leaf import SERIALS_MAX, LeafManager
 from node.backend.interface import ViewEvent
 from node.server.mesh_ca import linked_revocations, linked_trust
-from raftstate.model.levels import LEVEL
 from raftstate.model.rows.linked_trust import LinkedTrust
 from raftstate.state import commands as c
 from raftstate.state import published_trust
-from raftstate.state.levels import HOLD_KEY, KEY
 from raftstate.state.linked_trust import LinkedTrusts
 from tests.support.datacenters.replication import lictor
 from tests.support.nodes.federation import Datacenter, federation
 from tests.support.nodes.peering import peer
-from tests.support.nodes.released import Agent, agents, released
+from tests.support.nodes.released import PREVIOUS, REJECTED, Agent, agents, released
 from tests.support.nodes.rolling_upgrade import finalize
 from tests.support.promises import eventually
 from tests.support.sidecars.linked_mesh import Workload
@@ -30,7 +28,7 @@ pytestmark = pytest.mark.slow
 
 LINKS = pytest.mark.parametrize("link", ["federation", "peering"])
 BEYOND_ONE_ROW = 1100
-"""So many long revocations exceed what a cluster of 0.14.0 stores."""
+"""So many long revocations exceed what a cluster stores below level 11."""
 
 
 @asynccontextmanager
@@ -218,36 +216,38 @@ async def test_revocations_of_expired_certificates_yield_only_when_room_is_short
             await until_findings(cluster)
 
 
-async def test_before_finalization_the_roots_arrive_and_the_revocations_follow_it(tmp_path: Path) -> None:
-    async with federation(tmp_path, datacenters=0) as fed:
-        near, far = fed.add("dc1"), fed.add("dc2", has_key=False)
-        await asyncio.gather(near.start(), far.start())
-        leader = await near.leader()
-        await eventually(lambda: leader.level.current == LEVEL)
-        for command in (c.KVDelete(HOLD_KEY), c.KVSet(KEY, b"10")):
-            (await leader.backend.apply(command)).unwrap()
-        await near.stop()
-        await near.start()
-        await peer(near, far, "near", "far")
-        assert await revoke(far, "early") == ""
-        await until_stored(near, "early")
+async def test_an_unfinalized_peer_of_the_last_release_gets_all_revocations_once_it_is_upgraded(
+    tmp_path: Path,
+) -> None:
+    with agents() as running:
+        async with federation(tmp_path, datacenters=0) as fed:
+            near, far = fed.add("dc1"), fed.add("dc2", has_key=False)
+            await asyncio.gather(start_released(near, "server-1", running, tmp_path, REJECTED), far.start())
+            await asyncio.to_thread(running["server-1"].end)
+            await start_released(near, "server-1", running, tmp_path)
+            await peer(near, far, "near", "far")
+            async with AsyncExitStack() as stack:
+                api = await Workload(stack, near, "api").start()
+                assert await revoke(far, "early") == ""
+                await eventually(lambda: revoked_at(api), equals={"early"})
 
-        await revoke_many(far, BEYOND_ONE_ROW)
-        assert "peer near may lack the newest revocations" in await revoke(far, "late")
-        await until_findings(far, "revocations-need-upgrade")
-        await until_root_arrives(near, far)
-        await until_stored(near, "early")
-        store = (await near.leader()).nodes.store
-        assert not store.linked_revocations.rows, "a rollback must be possible"
+            await revoke_many(far, BEYOND_ONE_ROW)
+            assert "peer near may lack the newest revocations" in await revoke(far, "late")
+            await until_findings(far, "revocations-need-upgrade")
 
-        await lictor(near, shlex.join(("upgrade", "-finalize")))
-        await until_findings(far)
-        assert len((await until_stored(near, "late")).revocations) == BEYOND_ONE_ROW + 2
-        assert store.of(LinkedTrusts).rows["peer:far"].revocations == ()
+            await asyncio.to_thread(running["server-1"].end)
+            await near.start()
+            await until_stored(near, "early")
+            await until_findings(far)
+            store = (await near.leader()).nodes.store
+            await eventually(lambda: store.of(LinkedTrusts).rows["peer:far"].revocations, equals=())
+            assert len((await until_stored(near, "late")).revocations) == BEYOND_ONE_ROW + 2
 
 
-async def start_released(cluster: Datacenter, node: str, running: dict[str, Agent], directory: Path) -> None:
-    running[node] = Agent(released(), directory / cluster.name / "cluster.toml", node)
+async def start_released(
+    cluster: Datacenter, node: str, running: dict[str, Agent], directory: Path, release=PREVIOUS
+) -> None:
+    running[node] = Agent(released(release), directory / cluster.name / "cluster.toml", node)
 
     async def is_ready() -> bool:
         with suppress(aiohttp.ClientError):
@@ -287,7 +287,7 @@ async def test_a_cluster_of_the_last_release_exchanges_revocations_until_it_is_u
             await until_findings(near)
 
 
-async def test_an_agent_of_the_last_release_gets_the_rows_in_its_own_form(tmp_path: Path) -> None:
+async def test_an_agent_of_the_last_release_gets_the_rows(tmp_path: Path) -> None:
     with agents() as running:
         async with federation(tmp_path, datacenters=0) as fed, AsyncExitStack() as stack:
             near, far = fed.add("dc1", clients=1), fed.add("dc2", has_key=False)

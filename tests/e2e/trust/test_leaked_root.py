@@ -12,11 +12,8 @@ import pytest
 
 from node.security.tls.contexts import TlsFiles
 from node.server.mesh_ca import root_rotation
-from raftstate.model.levels import LEVEL
 from raftstate.model.values.times import parse_time
-from raftstate.state import commands as c
 from raftstate.state.certificate_authority import trust_domain_of
-from raftstate.state.levels import HOLD_KEY, KEY
 from raftstate.state.linked_trust import LinkedTrusts
 from tests.support.datacenters.replication import lictor
 from tests.support.envoy.across_clusters import EnvoyWorkload
@@ -249,18 +246,8 @@ async def test_a_foreign_restore_does_not_let_the_root_come_back(tmp_path: Path,
             assert await root_ids(mesh.dc1) == current
 
 
-async def test_it_waits_for_the_upgrade_and_an_ordinary_rotation_shows_its_end(tmp_path: Path) -> None:
+async def test_an_ordinary_rotation_shows_its_end(tmp_path: Path) -> None:
     async with site(tmp_path, clients=0) as mesh:
-        leader = await mesh.dc1.leader()
-        await eventually(lambda: leader.level.current == LEVEL)
-        for command in (c.KVDelete(HOLD_KEY), c.KVSet(KEY, b"10")):
-            (await leader.backend.apply(command)).unwrap()
-        await mesh.dc1.stop()
-        await mesh.dc1.start()
-        code, output = await mesh.lictor(*LEAKED)
-        assert (code, "lictor upgrade -finalize" in output, len(await root_ids(mesh.dc1))) == (1, True, 1), output
-        assert "a replacement of leaked roots cannot be stored yet" in output
-
         rotated = (await mesh.lictor("ca", "rotate"))[1]
         active, old = json.loads((await mesh.lictor("ca", "roots", "-json"))[1])["Roots"]
         assert parse_time(old["TrustedUntil"]) - parse_time(active["NotBefore"]) == 73 * 3600

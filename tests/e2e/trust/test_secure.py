@@ -1,4 +1,4 @@
-"""``lictor secure`` in a cluster that 0.14.0 bootstrapped from ``encrypt``, under load, while leaders are killed."""
+"""``lictor secure`` in a released cluster that began with ``encrypt``, under load, while leaders are killed."""
 
 import asyncio
 import http.client

@@ -1,6 +1,5 @@
 """An upgraded cluster keeps its choice of a new default, and gets the retired defaults whatever it has chosen."""
 
-import json
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -13,13 +12,15 @@ from cli.main import main
 from raftstate.model.rows.new_defaults import ALL_NAMES
 from raftstate.model.rows.retired_defaults import RETIRED_DEFAULTS
 from tests.support.nodes.cluster import make_config
-from tests.support.nodes.released import PREVIOUS, ROOT, Agent, agents, released
+from tests.support.nodes.released import ROOT, Agent, Release, agents, released
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S, wait_until
 
 pytestmark = pytest.mark.slow
 KEPT = "read-only-reads-acls"
 RETIRED = "filter-any-element"
+WITH_CHOICE = Release("e40d9efc5", 10, "0.14.0")
+"""The last release that stores `RETIRED` as false."""
 OFF = dict.fromkeys((RETIRED, KEPT), False)
 
 
@@ -53,17 +54,13 @@ class Server:
     def off(self) -> set[str]:
         return set(ALL_NAMES) - set(self.api.get("/v1/operator/new-defaults").json())
 
-    def previewed(self) -> list[str]:
-        found = json.loads(self.run("upgrade", "-dry-run", "-json", "-from", PREVIOUS.version))
-        return [row["Name"] for row in found["Changes"] if row["Kind"] == "default"]
-
 
 def test_a_new_cluster_has_all_defaults_and_can_decline_only_those_that_are_not_retired(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     server = Server(tmp_path, capsys)
     with server.running(ROOT):
-        assert (server.off(), server.previewed()) == (set(), [])
+        assert server.off() == set()
         for name in RETIRED_DEFAULTS:
             with pytest.raises(Rejected, match=f"{name} always applies"):
                 server.write({name: False})
@@ -74,18 +71,16 @@ def test_a_new_cluster_has_all_defaults_and_can_decline_only_those_that_are_not_
         assert server.off() == {KEPT}, "a choice outlasts the entry"
 
 
-def test_a_stored_false_has_no_effect_until_a_rollback_and_can_be_written_back(
+def test_a_stored_false_has_no_effect_and_can_be_written_back(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     server = Server(tmp_path, capsys)
     exported = tmp_path / "exported.hcl"
     backup = str(tmp_path / "backup.snap")
-    with server.running(released(PREVIOUS)):
+    with server.running(released(WITH_CHOICE)):
         server.write(OFF)
-        assert server.previewed() == [RETIRED]
     with server.running(ROOT):
         assert (server.off(), server.stored()) == ({KEPT}, OFF)
-        assert server.previewed() == [RETIRED]
         exported.write_text(server.run("export"))
         server.write(OFF, DrainTimeout="1m")
         server.run("apply", str(exported))
@@ -103,5 +98,3 @@ def test_a_stored_false_has_no_effect_until_a_rollback_and_can_be_written_back(
         server.write({})
         server.run("snapshot restore", backup)
         assert (server.off(), server.stored()) == ({KEPT}, OFF)
-    with server.running(released(PREVIOUS)):
-        assert server.off() == set(OFF)

@@ -1,4 +1,4 @@
-"""Servers and client agents of release 0.13.0 are rejected by name."""
+"""Servers and client agents of the release before the previous one are rejected by name."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -12,11 +12,12 @@ from node.backend.protocol.old_releases import too_old
 from node.backend.protocol.wire import SUBSCRIBE, SubscribeRequest, encode
 from node.errors import NodeError, Unreachable
 from node.server.node import ServerNode
+from node.server.rpc.old_agents import UNREPORTED_VERSION
 from raftstate.model.levels import OLDEST_LEVEL
 from raftstate.model.rows.catalog import CRITICAL, PASSING, SERF_HEALTH
 from raftstate.state import commands as c
 from tests.support.nodes.cluster import Cluster, make_config
-from tests.support.nodes.released import V0_13, Agent, agents, released
+from tests.support.nodes.released import REJECTED, Agent, agents, released
 from tests.support.promises import PATIENCE_S, eventually
 
 pytestmark = pytest.mark.slow
@@ -44,14 +45,17 @@ async def test_an_old_agent_is_rejected_and_its_node_fails(
     clusters.append(running)
     with agents() as old:
         for name in ("server-1", "client-1"):
-            old[name] = Agent(released(V0_13), running.config.path, name)
+            old[name] = Agent(released(REJECTED), running.config.path, name)
         await eventually(lambda: "connected to server" in old["client-1"].log.read_text())
         await eventually(lambda: is_stored(running, "client-1"))
         await asyncio.to_thread(old.pop("server-1").end)
         server = await running.start_server("server-1")
         await eventually(lambda: too_old("client-1") in caplog.text)
         await eventually(lambda: CRITICAL in statuses(server, "client-1"))
-        assert "it last ran Lictor 0.13.0" in server.core.store().checks.rows["client-1", SERF_HEALTH].output
+        assert (
+            f"it last ran Lictor {REJECTED.version}"
+            in server.core.store().checks.rows["client-1", SERF_HEALTH].output
+        )
 
         await asyncio.to_thread(old.pop("client-1").end)
         old["client-1"] = Agent(released(), running.config.path, "client-1")
@@ -61,13 +65,15 @@ async def test_an_old_agent_is_rejected_and_its_node_fails(
         client = await running.start_client("client-1")
         await eventually(lambda: statuses(server, "client-1") == {PASSING})
         connection = await client.link.connection(PATIENCE_S)
-        request = SubscribeRequest("connect.roots", {}, level=V0_13.level)
+        request = SubscribeRequest("connect.roots", {}, level=REJECTED.level)
         with pytest.raises(NodeError, match=too_old("client-1")):
             await anext(connection.stream(SUBSCRIBE, encode(request)))
 
         await running.clients.pop("client-1").stop()
-        old["client-1"] = Agent(released(V0_13), running.config.path, "client-1")
-        await eventually(lambda: "0.13 or older" in server.core.store().checks.rows["client-1", SERF_HEALTH].output)
+        old["client-1"] = Agent(released(REJECTED), running.config.path, "client-1")
+        await eventually(
+            lambda: UNREPORTED_VERSION in server.core.store().checks.rows["client-1", SERF_HEALTH].output
+        )
 
 
 async def test_an_old_agent_that_is_not_in_the_catalog_is_named_in_the_log(
@@ -77,7 +83,7 @@ async def test_an_old_agent_that_is_not_in_the_catalog_is_named_in_the_log(
     clusters.append(running)
     server = await running.start_server("server-1")
     with agents() as old:
-        old["client-1"] = Agent(released(V0_13), running.config.path, "client-1")
+        old["client-1"] = Agent(released(REJECTED), running.config.path, "client-1")
         await eventually(lambda: too_old("client-1") in caplog.text)
         assert PASSING not in statuses(server, "client-1")
 
@@ -95,8 +101,10 @@ async def test_an_old_server_is_rejected_by_servers(
     clusters.append(running)
     with agents() as old:
         for name in ("server-1", "server-2", "server-3"):
-            old[name] = Agent(released(V0_13), running.config.path, name)
-        await eventually(lambda: any(f"feature level {V0_13.level}" in item.log.read_text() for item in old.values()))
+            old[name] = Agent(released(REJECTED), running.config.path, name)
+        await eventually(
+            lambda: any(f"feature level {REJECTED.level}" in item.log.read_text() for item in old.values())
+        )
         for name in ("server-1", "server-2"):
             await asyncio.to_thread(old.pop(name).end)
             await running.start_server(name)
@@ -112,8 +120,8 @@ async def test_an_old_server_gets_no_write_from_an_agent(tmp_path: Path, cluster
     running = Cluster(make_config(tmp_path, 1, 1))
     clusters.append(running)
     with agents() as old:
-        old["server-1"] = Agent(released(V0_13), running.config.path, "server-1")
-        await eventually(lambda: f"feature level {V0_13.level}" in old["server-1"].log.read_text())
+        old["server-1"] = Agent(released(REJECTED), running.config.path, "server-1")
+        await eventually(lambda: f"feature level {REJECTED.level}" in old["server-1"].log.read_text())
         client = await running.start_client("client-1")
         with pytest.raises(Unreachable, match=too_old("server-1")):
             await client.backend.apply(c.KVSet("refused-write"), timeout_s=3)
@@ -121,7 +129,7 @@ async def test_an_old_server_gets_no_write_from_an_agent(tmp_path: Path, cluster
         assert client.link.old_servers == {"server-1"}
 
 
-async def test_an_agent_works_with_servers_of_0_14_that_are_not_finalized(
+async def test_an_agent_works_with_servers_of_the_previous_release_that_are_not_finalized(
     tmp_path: Path, clusters: list[Cluster], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     questions = Mock(wraps=server_link.RaiseFeatureLevel)
@@ -131,14 +139,14 @@ async def test_an_agent_works_with_servers_of_0_14_that_are_not_finalized(
     running = Cluster(make_config(tmp_path, 1, 1, '[liveness]\nheartbeat = "200ms"\n'))
     clusters.append(running)
     with agents() as old:
-        old["server-1"] = Agent(released(V0_13), running.config.path, "server-1")
+        old["server-1"] = Agent(released(REJECTED), running.config.path, "server-1")
         await eventually(lambda: is_stored(running, "BEGIN CERTIFICATE"))
         await asyncio.to_thread(old.pop("server-1").end)
         old["server-1"] = Agent(released(), running.config.path, "server-1")
         client = await running.start_client("client-1")
         applied = await client.backend.apply(c.KVSet("accepted"), timeout_s=PATIENCE_S)
         assert applied.refusal is None
-        assert await eventually(lambda: client.link.level) == V0_13.level
+        assert await eventually(lambda: client.link.level) == REJECTED.level
         sent = heartbeats.call_count
         await eventually(lambda: heartbeats.call_count > sent + 10)
         assert questions.call_count == 1

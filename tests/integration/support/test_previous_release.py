@@ -66,7 +66,7 @@ def test_the_gate_gets_the_files_that_have_changed_or_read_the_manual(tree, caps
 
 
 def test_a_test_file_that_has_changed_since_a_release_is_found():
-    assert "local_cluster/test_cluster_from_file.py" in changed_files(PREVIOUS.commit, TESTS)
+    assert "upgrades/test_rejected_nodes.py" in changed_files(PREVIOUS.commit, TESTS)
 
 
 def test_only_a_change_of_imports_is_no_change():

@@ -31,7 +31,7 @@ V0_12 = Release("7e15043c7", 9, "0.12.0")
 """These two only write data that later releases must open."""
 V0_10 = Release("32b421d57", 8, "0.10.0")
 """The newest release whose proxies are rejected."""
-V0_13 = Release("59b8ca895", 9, "0.13.0")
+REJECTED = Release("e40d9efc5", 10, "0.14.0")
 """The newest release whose nodes are rejected."""
 PREVIOUS = Release("11f68e98d", 11, "0.15.0")
 """The release from which a rolling upgrade works."""

@@ -13,7 +13,7 @@ import msgspec
 from node.agent.servers.backend import RpcBackend
 from node.backend.interface import Backend
 from node.backend.protocol.declarations import call_operator
-from node.backend.protocol.levels import LEVEL_REASONS
+from node.backend.protocol.levels import LEVEL_HELD, LEVEL_UNKNOWN, LEVEL_UNSUPPORTED
 from node.backend.protocol.operator_rpcs import FinalizeUpgrade
 from node.backend.protocol.wire import APPLY, ApplyReply, ApplyRequest, decode, encode
 from node.config.settings import ClusterConfig
@@ -37,7 +37,7 @@ async def hand_on(backend: RpcBackend, command: c.Command) -> None:
         connection = await backend.link.connection(10)
         reply = decode(await connection.call(APPLY, encode(request), 10), ApplyReply)
     except Refused as refused:
-        if refused.reason not in LEVEL_REASONS:
+        if refused.reason not in (LEVEL_UNSUPPORTED, LEVEL_UNKNOWN, LEVEL_HELD):
             raise
     except NoLeader, Stopped, TimedOut, Unreachable, UnknownOutcome:
         pass  # its server has just ended

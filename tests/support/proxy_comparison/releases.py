@@ -12,7 +12,7 @@ from tests.support.proxy_comparison.compare import (
     first_difference,
 )
 from tests.support.proxy_comparison.mesh import PairedMesh, Pairing, pairings_of
-from tests.support.proxy_comparison.model import Model, Reading
+from tests.support.proxy_comparison.model import Model
 from tests.support.proxy_comparison.scenario import Scenario
 from tests.support.proxy_comparison.wire import Outcome, Request
 
@@ -50,18 +50,8 @@ class ReleaseComparison(Comparison):
         now = set[Outcome]()
         for _ in range(REPETITIONS_MAX if len(model.fates(request)) > 1 else 1):
             before.add(self._previous.call(pairing, request))
-            now.add(_with_former_path(self._mesh.call(pairing, request), model, request))
+            now.add(self._mesh.call(pairing, request))
             if before == now:
                 self.counts["unchanged calls"] += 1
                 return ""
         return first_difference({"the last release": before, "this one": now})
-
-
-def _with_former_path(outcome: Outcome, model: Model, request: Request) -> Outcome:
-    """Undo the one change that has an upgrade step: 0.14.0 also normalized a path whose readings are all allowed."""
-    normalized = model.fates(request, Reading(always_normalizes=True))
-    for fate, former in zip(model.fates(request), normalized, strict=True):
-        has_arrived = outcome.receivers == (fate.instance,)
-        if has_arrived and outcome.request_line == f"{fate.request.method} {fate.request.target}":
-            return outcome._replace(request_line=f"{former.request.method} {former.request.target}")
-    return outcome

@@ -16,7 +16,7 @@ from node.api.client.response import Response
 from node.api.desired_state.plan import Change, diff_lines
 from node.api.desired_state.rows import INTENTION, Row
 from proxy.http_client.agent_messages import Headers
-from raftstate.model.values.predictions import CALLS_SINCE_HEADER
+from raftstate.model.values.predictions import CALLS_SINCE_HEADER, ENTRIES_JUDGED_HEADER
 from raftstate.user_errors import InvalidFile
 
 USERS: dict[str, Any] = {"/users/{name}": {"get": {}, "parameters": [], "x-owner": "ops"}}
@@ -201,12 +201,14 @@ def test_each_pair_is_judged_with_all_changes_that_apply_to_it(monkeypatch: pyte
     assert judged_with("a", "unchanged", by_caller=True) == [set(names) - {"peer:eu/b => api"}]
 
 
-def test_the_parts_suit_an_older_agent_and_keep_its_warnings(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_parts_name_their_destinations_and_keep_the_agents_warnings(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("cli.commands.intentions.plan_parts.PART_BYTES_MAX", 1)
     api = Mock()
     api.config.entries().rows.return_value = []
     times = ("all", "2027-01-05T00:00:00Z", "all")
-    api.mesh.simulate.side_effect = [Response(200, Headers([(CALLS_SINCE_HEADER, at)]), b"[]") for at in times]
+    api.mesh.simulate.side_effect = [
+        Response(200, Headers([(CALLS_SINCE_HEADER, at), (ENTRIES_JUDGED_HEADER, "true")]), b"[]") for at in times
+    ]
     changes = [Change(None, Row(INTENTION, name, {"Action": "allow"})) for name in ("a => api", "a => db")]
     assert simulate_plan(api, changes, 60, {}).headers[CALLS_SINCE_HEADER] == times[1]
-    assert ["Destinations" in call.args[0] for call in api.mesh.simulate.call_args_list] == [False] * 3
+    assert [call.args[0]["Destinations"] for call in api.mesh.simulate.call_args_list] == [[], ["api"], ["db"]]

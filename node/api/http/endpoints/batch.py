@@ -25,7 +25,6 @@ from node.api.http.writes.protocols import validate_protocols
 from node.api.http.writes.write_permissions import authorize_command
 from node.api.http.writes.writing import body_as, request_id, warn_of_rules
 from node.backend.acl.tokens import caller_token
-from node.errors import Refused
 from node.server.acl_management.batch_writes import write_batch
 from node.tasks import VALIDATION
 from raftstate.entries.validation import input_problems_of
@@ -89,12 +88,7 @@ async def batch(ctx: Context, request: web.Request) -> web.StreamResponse:
 @routes.add("PUT", "/v1/batch/check", body=tuple[ChangeBody, ...], response=bool)
 async def check(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Validate a batch without applying it."""
-    command = await _requested_batch(ctx, request)
-    try:
-        await _admit(ctx, request, command)
-    except Refused:  # `lictor export` asks what the cluster can store, with a token that may not write it
-        await dry_run.reject_if_too_new(ctx, command)
-        raise
+    command = await _authorized_batch(ctx, request)
     has_roles = any(isinstance(change.command, c.UpsertRole) for change in command.changes)
     await dry_run.validate_batch(ctx, command, await policy_names(ctx) if has_roles else {})
     return json_response(True)
@@ -122,29 +116,21 @@ async def warnings(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 async def _authorized_batch(ctx: Context, request: web.Request) -> c.Batch:
     """Return the request's changes. Raises HttpError, or Refused if the token lacks permission."""
-    command = await _requested_batch(ctx, request)
-    await _admit(ctx, request, command)
-    return command
-
-
-async def _requested_batch(ctx: Context, request: web.Request) -> c.Batch:
     body = await body_as(ctx, request, tuple[ChangeBody, ...], check_length=_require_few)
     builder = _ChangeBuilder(ctx, request)
     if any(item.role for item in body):
         builder.policies = await policy_names(ctx)
-    return c.Batch(await VALIDATION.run(builder.changes, enumerate(body)))
+    command = c.Batch(await VALIDATION.run(builder.changes, enumerate(body)))
+    if ctx.access is not None:
+        await authorize_command(ctx, request, command)
+    await require_within_limits(ctx, *(change.command for change in command.changes))
+    await validate_protocols(ctx, *(change.command for change in command.changes))
+    return command
 
 
 def _require_few(changes: int) -> None:
     if changes > CHANGES_MAX:
         raise HttpError(413, f"the batch has {changes:,} changes, and the maximum is {CHANGES_MAX:,}: split it")
-
-
-async def _admit(ctx: Context, request: web.Request, command: c.Batch) -> None:
-    if ctx.access is not None:
-        await authorize_command(ctx, request, command)
-    await require_within_limits(ctx, *(change.command for change in command.changes))
-    await validate_protocols(ctx, *(change.command for change in command.changes))
 
 
 class _ChangeBuilder:

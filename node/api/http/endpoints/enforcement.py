@@ -11,7 +11,7 @@ from node.api.desired_state.narrowing import of_change, union
 from node.api.http.endpoints.intentions import resolve_reference
 from node.api.http.reads.shared_datacenters import read_shared
 from node.api.http.requests.context import BODY, FILTER, Context, Routes
-from node.api.http.requests.errors import BadRequest, HttpError
+from node.api.http.requests.errors import BadRequest
 from node.api.http.requests.options import given_wait_s, query_uint
 from node.api.http.requests.permit import may_read, require_permissions
 from node.api.http.responses.enforcement import (
@@ -35,7 +35,7 @@ from node.backend.protocol.enforcement_rpcs import (
     get_enforcement,
 )
 from node.backend.selection.unnamed_instances import instances_with_id
-from node.errors import NoLeader, Refused, Unsupported
+from node.errors import NoLeader, Refused
 from node.observability.diagnosis.revocation_gaps import read_gaps
 from raftstate.acl import READ
 from raftstate.model.rows.intention import WILDCARD
@@ -142,11 +142,6 @@ async def _ask(ctx: Context, question: GetEnforcement) -> Enforcement:
             return await get_enforcement(ctx.unfiltered, question)
     except TimeoutError:
         raise NoLeader("No cluster leader: the leader did not respond in time") from None
-    except (Unsupported, Refused) as error:
-        if ctx.is_remote and isinstance(error, Refused):
-            raise
-        # A server of 0.14.0 requires operator:write for an RPC that it does not know.
-        raise HttpError(501, "a server runs an older release") from None
 
 
 def _may_name(ctx: Context, proxy: ProxyProblem) -> bool:
@@ -179,8 +174,6 @@ async def _ask_others(ctx: Context, question: GetEnforcement) -> tuple[int, list
     async def ask(other: Context) -> tuple[int, list[EnforcementProblem]]:
         try:
             result = await get_enforcement(other.unfiltered, question)
-        except Unsupported:
-            return 0, [EnforcementProblem(State.UNKNOWN, "old-server", "it runs an older release", other.datacenter)]
         except Refused as error:
             return 0, [EnforcementProblem(State.UNKNOWN, "datacenter-refused", str(error), other.datacenter)]
         return result.enforced, problems_of(result, other.datacenter, lambda proxy: _may_name(other, proxy))

@@ -4,8 +4,6 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import chain
 from typing import NamedTuple
 
-from msgspec.structs import replace
-
 from node.api.http.reads.call_viewer import Viewer
 from node.backend.fairness.scheduler import batches, pause
 from node.backend.protocol.call_rpcs import RememberedPair, ServiceEvidence
@@ -51,7 +49,7 @@ async def _problem_of(viewer: Viewer, target: Target) -> str:
     result = await ctx.backend.query("health.connect", {"service": target.service}, mode="stale")
     async for rows in batches(result.decode(list[InstanceHealth])):
         try:
-            if any(endpoint.healthy for endpoint in endpoints_of(rows, replace(target, any_element=True))):
+            if any(endpoint.healthy for endpoint in endpoints_of(rows, target)):
                 return ""
         except BadFilter:
             break

@@ -58,7 +58,6 @@ async def _of_other_datacenters(ctx: Context, request: GetObservedCalls) -> Shar
 
 
 async def _all_pages(ctx: Context, request: GetObservedCalls, first: dict[str, Any] | None = None) -> dict[str, Any]:
-    """A server of release 0.14.0 returns everything at once."""
     page = first or await call_operator(ctx.unfiltered, request)
     pairs = page["Pairs"]
     while page.get("More"):

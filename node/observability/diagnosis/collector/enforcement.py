@@ -4,7 +4,7 @@ import asyncio
 from typing import NamedTuple
 
 from node.backend.protocol.enforcement_rpcs import GetEnforcement, ProxyProblem, State, get_enforcement
-from node.errors import NodeError, Refused, Unsupported
+from node.errors import NodeError, Refused
 from node.observability.diagnosis.collector import Collector
 
 RESPONSE_S = 3.0
@@ -20,7 +20,7 @@ class Lag(NamedTuple):
     unknown: str = ""
     """Why there is no response."""
     has_failed: bool = False
-    """Whether that is a fault, unlike an upgrade in progress or a narrow token."""
+    """Whether that is a fault, unlike a narrow token."""
 
 
 async def read_lag(collector: Collector, question: GetEnforcement) -> Lag:
@@ -28,9 +28,8 @@ async def read_lag(collector: Collector, question: GetEnforcement) -> Lag:
     try:
         async with asyncio.timeout(question.wait_s + RESPONSE_S):
             result = await get_enforcement(collector.unfiltered, question)
-    except Unsupported, Refused:
-        refusal = ", or the token may not read all services and nodes" if collector.is_remote else ""
-        return Lag(unknown=f"a server runs an older release{refusal}")
+    except Refused:  # only another datacenter checks the token
+        return Lag(unknown="the token may not read all services and nodes")
     except (NodeError, TimeoutError) as error:
         return Lag(unknown=str(error) or "the leader did not respond in time", has_failed=True)
     behind = []

@@ -590,7 +590,7 @@ def test_simulate_warns_if_acls_hide_calls(
     capsys: pytest.CaptureFixture[str], headers: dict[str, str], flags: tuple[str, ...]
 ) -> None:
     paths = {"/v1/mesh/traffic": {}, "/v1/connect/intentions": [], "/v1/mesh/simulate": []}
-    sent = headers | {"X-Lictor-Calls-Since": "all"}
+    sent = headers | {"X-Lictor-Calls-Since": "all", "X-Lictor-Entries-Judged": "true"}
     with agent(lambda n, path: answers(paths, sent if "simulate" in path else {})(n, path)) as fake:
         assert run(fake, "intentions", "simulate", "-default", "deny", *flags) == 0
     out, err = capsys.readouterr()
@@ -602,4 +602,4 @@ def test_simulate_refuses_an_agent_that_is_too_old(capsys: pytest.CaptureFixture
     with agent(answers({"/v1/mesh/traffic": {}, "/v1/connect/intentions": [], "/v1/mesh/simulate": []}, {})) as fake:
         assert run(fake, "intentions", "simulate", "-default", "deny") == 1
     out, err = capsys.readouterr()
-    assert (out, "Lictor before 0.14.0" in err) == ("", True)
+    assert (out, "Lictor before 0.15.0" in err) == ("", True)

@@ -204,7 +204,7 @@ def test_nothing_is_upgraded_while_a_node_is_unreachable(
 @pytest.mark.parametrize(
     "words", [("--", "touch done"), ("-node", "server-2", "--", "touch done"), ("-dry-run",), ("-finalize",)]
 )
-@pytest.mark.parametrize(("old", "has_failed"), [("0.13.0", False), ("0.9.0", True)])
+@pytest.mark.parametrize(("old", "has_failed"), [("0.14.0", False), ("0.9.0", True)])
 def test_nothing_happens_beside_a_member_older_than_the_previous_release(
     cluster: Cluster, fake: FakeAgent, capsys: pytest.CaptureFixture[str], words: Any, old: str, has_failed: bool
 ) -> None:
@@ -219,7 +219,7 @@ def test_nothing_happens_beside_a_member_older_than_the_previous_release(
 
 
 def test_a_dry_run_cannot_begin_at_an_older_release(fake: FakeAgent, capsys: pytest.CaptureFixture[str]) -> None:
-    assert run(fake, "-dry-run", "-from", "0.13") == 1
+    assert run(fake, "-dry-run", "-from", "0.14") == 1
     assert "rolling-upgrade.md#upgrade-from-an-older-release" in capsys.readouterr().err
 
 
@@ -274,16 +274,3 @@ def test_a_dry_run_gives_no_all_clear_for_proxies_behind_upgraded_agents(capsys:
     assert ("name it with -from VERSION" in out, "behave" in out, NOTES[0] in out) == (True, False, False)
     assert NOTES[0] in preview_of(replies, capsys, cluster, "-from", PREVIOUS_RELEASE)
     assert main(["upgrade", "-dry-run", "-from", "99.0"]) == 2
-
-
-def test_a_dry_run_names_each_subset_whose_negated_filter_changes(
-    cluster: Cluster, capsys: pytest.CaptureFixture[str]
-) -> None:
-    changed = ['Checks.Status != "passing"', "Checks.Notes is empty", 'Service.Port == 1 or "a" not in Checks.Name']
-    same = ['not Checks.Status == "critical"', 'Service.Meta.v != "1"', '"a" not in Service.Tags', "Checks is empty"]
-    subsets = {f"s{number}": {"Filter": text} for number, text in enumerate((*changed, *same, ""))}
-    replies = {"/v1/config/service-resolver": [{"Name": "db", "Subsets": subsets}, {"Name": "web"}]}
-    assert "No object behaves differently" in preview_of(replies, capsys, cluster)
-    out = preview_of(replies | {"/v1/operator/new-defaults": []}, capsys, cluster)
-    assert "- default filter-any-element: it is off, and will always apply" in out
-    assert [text for text in (*changed, *same) if f"by the filter: {text}" in out] == changed

@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import time
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -12,8 +11,6 @@ import pytest
 from cli.commands.intentions.acceptances import read_acceptances
 from cli.errors import UsageError
 from cli.main import main
-from node.api.http.reads.shared_datacenters import SharedResults
-from node.api.http.responses.respond import filtered_by_acls
 from tests.support.api.http_api import Node, serving
 from tests.support.traffic.entry_predictions import Entry, defaults, intentions, normalization, prepare, resolver
 
@@ -86,42 +83,6 @@ async def test_lost_calls_cannot_be_accepted(gate: Gate, monkeypatch: pytest.Mon
     assert await gate.all_lines(SHORTER) == lines
     code, out, _ = await gate.run(SHORTER, accept=lines)
     assert (code, "are lost" in out) == (2, True)
-
-
-async def test_every_changed_entry_is_in_doubt_with_an_older_agent(
-    gate: Gate, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    longer = resolver(ConnectTimeout="9s")
-    assert (await gate.run(longer))[0] == 0
-    monkeypatch.setattr("node.api.http.endpoints.simulation.ENTRIES_JUDGED_HEADER", "X-Other")
-    code, out, _ = await gate.run(longer, defaults("api", "http"))
-    assert (code, out.count("too old to judge")) == (2, 1)
-    lines = await gate.all_lines(longer)
-    assert (await gate.run(longer, accept=lines))[0] == 0
-    monkeypatch.setattr("node.api.http.endpoints.mesh.filtered_by_acls", lambda _: filtered_by_acls(True))
-    assert (await gate.run(longer, accept=lines))[0] == 2, "the token cannot read some calls"
-
-
-async def test_missing_evidence_cannot_be_accepted_with_an_older_agent(
-    gate: Gate, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    async def unreachable(*_: object) -> SharedResults[Any]:
-        return SharedResults(unchecked={"dc2": "no path"})
-
-    monkeypatch.setattr("node.api.http.endpoints.simulation.ENTRIES_JUDGED_HEADER", "X-Other")
-    await gate.node.put("/v1/batch", [{"Intention": {"SourceName": "*", "DestinationName": "*", "Action": "deny"}}])
-    unjudged = {"Kind": "service-resolver", "Name": "idle", "Meta": {"team": "a"}}
-    lines = await gate.all_lines(unjudged)
-    assert (await gate.run(unjudged, accept=lines))[0] == 0
-    with monkeypatch.context() as patch:
-        patch.setattr("node.api.http.endpoints.simulation.read_shared", unreachable)
-        code, out, _ = await gate.run(unjudged, accept=lines)
-        assert (code, "dc2 could not be checked" in out) == (2, True)
-    for age_s, expected in (60, 2), (7200, 0):
-        lost_at = time.time() - age_s
-        monkeypatch.setattr("node.server.traffic.call_evidence.known_since", lambda *_, at=lost_at: at)
-        code, out, _ = await gate.run(unjudged, accept=lines)
-        assert (code, "are lost" in out) == (expected, bool(expected))
 
 
 async def test_mesh_destinations_only_keeps_the_rest_of_the_mesh_entry(gate: Gate) -> None:

@@ -63,7 +63,7 @@ def row(*checks: Check, port: int = 1, weights: Weights = Weights()) -> Instance
 
 @pytest.mark.parametrize(
     ("version", "when_silent"),
-    [("0.1.0", NEVER), ("0.9.0", NEVER), ("0.13.0", NEVER), ("0.14.0", LAST_RESORT), ("1.0.0", LAST_RESORT)],
+    [("0.1.0", NEVER), ("0.9.0", NEVER), ("0.14.0", NEVER), ("0.15.0", LAST_RESORT), ("1.0.0", LAST_RESORT)],
 )
 def test_a_rejected_node_is_no_last_resort_because_its_sidecars_miss_new_denials(
     version: str, when_silent: Eligibility

@@ -54,20 +54,19 @@ def test_a_local_revocation_on_a_node_ends_only_the_calls_to_its_instance(instan
 
 
 @pytest.mark.parametrize(
-    ("before", "after", "parts", "closes"),
+    ("before", "after", "closes"),
     [
-        pytest.param((), expulsion("host-1"), 4, True, id="expelled meanwhile"),
-        pytest.param(expulsion("host-2"), expulsion("host-2"), 4, False, id="expelled earlier"),
-        pytest.param((), (Revocation("serial", "0a"),), 4, False, id="another revocation"),
-        pytest.param(expulsion("host-2"), expulsion("host-2"), 3, False, id="the state of 0.14.0"),
+        pytest.param((), expulsion("host-1"), True, id="expelled meanwhile"),
+        pytest.param(expulsion("host-2"), expulsion("host-2"), False, id="expelled earlier"),
+        pytest.param((), (Revocation("serial", "0a"),), False, id="another revocation"),
     ],
 )
-def test_an_expulsion_while_the_agent_was_down_ends_the_calls(before, after, parts, closes) -> None:
+def test_an_expulsion_while_the_agent_was_down_ends_the_calls(before, after, closes) -> None:
     first = UpstreamGenerations()
     first.update(replace(make_snapshot(), upstreams=(SERVING,), revocations=before), lambda _: True)
     name = cluster_name(SERVING)
     restarted = UpstreamGenerations()
-    restarted.resume(name, ".".join(first.state(name).split(".")[:parts]))
+    restarted.resume(name, first.state(name))
     gone = replace(SERVING, endpoints=())
     restarted.update(replace(make_snapshot(), upstreams=(gone,), revocations=after), lambda _: True)
     assert restarted.generations[name] == int(closes)

@@ -81,7 +81,7 @@ async def test_figures_name_only_the_services_and_nodes_that_a_token_may_read(tm
             assert "secret" not in visible
         await held
         assert "Latencies" not in await node.backend.mesh.traffic(GetTraffic()), "0.6.0 agents would not filter them"
-        assert "Late" not in await node.backend.mesh.traffic(GetTraffic(by_service=True)), "nor would 0.14.0 agents"
+        assert "Late" not in await node.backend.mesh.traffic(GetTraffic(by_service=True))
         assert json.loads(visible)["Late"] == []
 
 

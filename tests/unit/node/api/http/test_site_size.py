@@ -5,7 +5,6 @@ from typing import Any
 
 import pytest
 
-from node.errors import Unsupported
 from tests.support.api.http_api import Node, serving
 
 
@@ -18,13 +17,11 @@ async def _intention(node: Node, source: str, destination: str, action: str = "a
     await node.put(f"/v1/connect/intentions/exact?source={source}&destination={destination}", {"Action": action})
 
 
-def _record_queries(node: Node, monkeypatch: pytest.MonkeyPatch, unsupported: str = "") -> list[tuple[str, Any]]:
+def _record_queries(node: Node, monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, Any]]:
     queries = []
     query = node.backend.query
 
     async def record(name: str, params: Any = None, **options: Any) -> Any:
-        if name == unsupported:
-            raise Unsupported(f"unknown query {name}")
         queries.append((name, params))
         return await query(name, params, **options)
 
@@ -48,7 +45,7 @@ async def test_the_servers_count_the_usage_as_an_agent_would(tmp_path: Path, mon
         assert kinds == {"connect-native": 1, "connect-proxy": 1}
         assert (counted["Services"], counted["ServiceInstances"], counted["BillableServiceInstances"]) == (2, 4, 3)
 
-        _record_queries(node, monkeypatch, unsupported="catalog.usage")  # as by a server of 0.14.0
+        monkeypatch.setattr("node.api.http.requests.context.Context.sees_whole_catalog", False)
         assert list((await node.get("/v1/operator/usage"))["Usage"].values()) == [counted]
 
 

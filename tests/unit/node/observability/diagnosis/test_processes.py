@@ -77,7 +77,7 @@ def test_a_rejected_release_is_named_instead_of_the_network():
     failed = diagnose(servers=Servers(frozenset("abc")), checks=checks, rejected_nodes=frozenset("cd")).problems
     assert {problem.code for problem in failed} == {"server-down", "agent-down"}
     for problem in (cut_off, *failed):
-        assert "Lictor before 0.14.0" in problem.text or "Lictor 0.13.0" in problem.text
+        assert "Lictor before 0.15.0" in problem.text or "Lictor 0.13.0" in problem.text
         assert "#upgrade-from-an-older-release" in problem.remedy
 
 

@@ -13,7 +13,7 @@ from proxy.authz import Request, compile_policy
 from raftstate.model.rows.intention import HeaderMatch, HTTPMatch, Intention, Permission
 from raftstate.model.rows.jwt import JwtRequirement, ProviderRef
 from raftstate.model.values.identity import Identity
-from raftstate.model.values.predictions import CALLS_SINCE_HEADER
+from raftstate.model.values.predictions import CALLS_SINCE_HEADER, ENTRIES_JUDGED_HEADER
 from raftstate.state.intentions import PERMISSIONS_MAX
 from tests.support.traffic.observed import NOW, pair
 
@@ -226,7 +226,9 @@ def test_unused_permissions_are_kept_and_named_when_a_request_is_added(monkeypat
     held = Intention("web", "api", id="1", permissions=(allowing("/health"), allowing(path_prefix="/monthly/")))
     api = Mock()
     api.intentions.all().rows.return_value = [msgspec.to_builtins(held)]
-    api.mesh.simulate.return_value = Mock(headers={CALLS_SINCE_HEADER: "all"}, json=list)
+    api.mesh.simulate.return_value = Mock(
+        headers={CALLS_SINCE_HEADER: "all", ENTRIES_JUDGED_HEADER: "true"}, json=list
+    )
     monkeypatch.setattr("cli.commands.intentions.safe_plan.entry_jwts", lambda _: [])
     plan = SafePlan(api, seen(audited("/health", "/fresh")), 3600)
     plan.since = HOUR_AGO

@@ -93,7 +93,7 @@ async def test_a_host_of_a_rejected_release_cannot_join(tmp_path: Path) -> None:
     token = create_token(CLUSTER_KEY, "client", int(time.time()) + 60)
     _, csr = create_csr("c")
     request = JoinRequest(token.public_part, "c", csr, token.host_proof(b"", "c", csr), OLDEST_LEVEL - 1)
-    with pytest.raises(Refused, match=r"^c runs a release of Lictor before 0\.14\.0"):
+    with pytest.raises(Refused, match=r"^c runs a release of Lictor before 0\.15\.0"):
         await certificates(tmp_path).join(Call(Peer("c", "", ""), encode(request), math.inf))
 
 
