@@ -95,6 +95,8 @@ class Callers:
         """By calling service: when its last connection that was not parsed has ended, until that is recorded."""
         self._in_flight: dict[str, dict[Key, None]] = {}
         """By calling service."""
+        self._unparsed: set[str] = set()
+        """The calling services with an open connection that is not parsed."""
         self._errors: dict[str, _CallerErrors] = {}
         self._reported: dict[str, CallerCounts] = {}
         self._failure_counts: dict[str, Counter[_Failure]] = {}
@@ -153,7 +155,10 @@ class Callers:
     def set_in_flight(self, calls: Iterable[tuple[str, Request | None]]) -> None:
         """Take the callers and requests in flight, for the next report. None is a connection that is not parsed."""
         self._in_flight = {}
+        self._unparsed = set()
         for source, request in calls:
+            if request is None:
+                self._unparsed.add(source)
             keys = [UNRECORDED] if request is None or self.recording_since is None else keys_of(request)
             self._in_flight.setdefault(source, {}).update(dict.fromkeys(keys))
 
@@ -237,6 +242,7 @@ class Callers:
             audited_by=errors.audited_by,
             requests=self.recorder.requests_from(source),
             in_flight=in_flight if pair is not None and pair.active else None,
+            has_unparsed=source in self._unparsed,
         )
 
     def _record_open_calls(self, source: str, protocol: str, now: float) -> tuple[ObservedRequest, ...]:
@@ -333,6 +339,7 @@ def _sum(first: CallerCounts, second: CallerCounts) -> CallerCounts:
         audited_by=last_audited.audited_by,
         requests=merge_requests((first.requests, second.requests)),
         in_flight=merge_requests(in_flight) if in_flight else None,
+        has_unparsed=first.has_unparsed or second.has_unparsed,
         last_error=last_failed.last_error,
         failed_by=last_failed.failed_by,
         failure_reason=last_failed.failure_reason,

@@ -1497,6 +1497,7 @@ class PairTraffic(TypedDict):
     FailedBy: NotRequired[str]
     FailedOn: NotRequired[str]
     FailureReason: NotRequired[str]
+    HasUnparsed: NotRequired[bool]
     LastAudited: str
     LastCall: str
     LastError: NotRequired[str]

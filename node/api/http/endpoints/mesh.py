@@ -3,12 +3,13 @@
 import asyncio
 import re
 import uuid
+from urllib.parse import quote
 
 import msgspec
 from aiohttp import web
 
 from node.api.http.reads.observed_calls import observed_calls
-from node.api.http.reads.tap_limits import is_unreported, may_read_requests
+from node.api.http.reads.tap_limits import callers_with_old_connections, is_unreported, may_read_requests
 from node.api.http.requests.context import ACL_READ, FILTER, OPERATOR_READ, Context, Routes, requires_write
 from node.api.http.requests.errors import BadRequest, HttpError
 from node.api.http.requests.options import path_part, read_options
@@ -20,6 +21,7 @@ from node.observability.traffic.view import service_modes
 from raftstate.model.proxy.traffic import Tap
 from raftstate.model.reason_codes import NO_PROTOCOL, REASON_HEADER
 from raftstate.model.values.input_warnings import WARNING_HEADER
+from raftstate.model.values.wording import join_names
 from raftstate.model.wire import to_json, to_msgpack
 
 routes = Routes("mesh", read=FILTER, write=FILTER)
@@ -29,6 +31,10 @@ _METHOD = re.compile(r"[A-Z0-9_-]+")
 _NO_PROTOCOL = (
     "the protocol is tcp or not declared, so a tap sees only connections, without paths, methods or statuses. "
     'To see requests, set Protocol = "http" in the service-defaults entry'
+)
+_OLD_CONNECTIONS = (
+    "calls from {} use connections from before the protocol was declared, so their requests do not appear until "
+    "those connections are reopened"
 )
 _UNREPORTED = "Envoy cannot be tapped, so the calls that it receives do not appear. Use its access log"
 _FILTERS = ("source", "path", "method", "status")
@@ -90,6 +96,8 @@ async def _limits(ctx: Context, spec: Tap) -> list[tuple[str, str]]:
         if spec.path or spec.method or spec.status not in ("", "0"):
             raise HttpError(400, f"this filter cannot match: {_NO_PROTOCOL}", reason=NO_PROTOCOL)
         headers += [(WARNING_HEADER, _NO_PROTOCOL), (REASON_HEADER, NO_PROTOCOL)]
+    elif callers := await callers_with_old_connections(ctx, spec.service):
+        headers.append((WARNING_HEADER, _OLD_CONNECTIONS.format(quote(join_names(callers), safe=" ,:/@"))))
     if await is_unreported(ctx, spec.service):
         headers.append((WARNING_HEADER, _UNREPORTED))
     return headers

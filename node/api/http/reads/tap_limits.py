@@ -41,6 +41,20 @@ def _entries_need_http(entries: Entries, service: str) -> bool:
     return is_routed and any(kind == "jwt-provider" for kind, _ in entries)
 
 
+async def callers_with_old_connections(ctx: Context, service: str) -> list[str]:
+    """Return the callers whose connections are relayed as TCP, although all of the service's ports have HTTP now."""
+    entries = await entries_of(ctx.unfiltered, mode="stale")
+    by_port = dict(port_protocols(entries.get(("service-defaults", service))))
+    if not {declared_protocol(entries, service), *by_port.values()}.issubset(HTTP_PROTOCOLS):
+        return []
+    try:
+        _, traffic = await ctx.mesh.read()
+    except Refused:  # by another datacenter
+        return []
+    pairs = (pair for pair in traffic["Pairs"] if pair["Destination"] == service)
+    return sorted(pair["Source"] for pair in pairs if pair.get("HasUnparsed"))
+
+
 async def is_unreported(ctx: Context, service: str) -> bool:
     """Whether one of the service's proxies is known to report no calls. Raises NodeError."""
     try:
