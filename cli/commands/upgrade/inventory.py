@@ -21,12 +21,12 @@ class Inventory:
         self.is_filtered = False
         """Whether ACLs hid objects from a list that was read."""
 
-    def read[T](self, read: Read[T]) -> T | None:
+    def read[T](self, read: Read[T], *, takes_s: float = 0.0) -> T | None:
         """Return the body of a response; None if the cluster has no such objects."""
         path = read.path
         if path not in self._responses:
             try:
-                response = read.send()
+                response = read.send(takes_s=takes_s)
             except Rejected as error:
                 if error.status not in _UNKNOWN_TO_RELEASE:
                     raise

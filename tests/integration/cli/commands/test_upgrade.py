@@ -15,6 +15,8 @@ from node.api.client.response import FILTERED_HEADER
 from node.version import LICTOR_VERSION, PREVIOUS_RELEASE
 from raftstate.model.rows.new_defaults import ALL_NAMES
 from tests.support.api.fake_agent import FakeAgent, Reply, agent
+from tests.support.traffic.entry_predictions import listeners, route, rule
+from tests.support.traffic.observed import pair
 
 NODES = {"web": "client", "server-1": "server", "server-2": "server", "server-3": "server"}
 
@@ -274,3 +276,73 @@ def test_a_dry_run_gives_no_all_clear_for_proxies_behind_upgraded_agents(capsys:
     assert ("name it with -from VERSION" in out, "behave" in out, NOTES[0] in out) == (True, False, False)
     assert NOTES[0] in preview_of(replies, capsys, cluster, "-from", PREVIOUS_RELEASE)
     assert main(["upgrade", "-dry-run", "-from", "99.0"]) == 2
+
+
+JWT = {"Providers": [{"Name": "login"}]}
+RESTRICTING = {
+    "/v1/connect/intentions": [
+        {"ID": "1", "SourceName": "web", "DestinationName": "api", "Permissions": [
+            {"Action": "allow", "HTTP": {"PathExact": "/admin.css"}},
+            {"Action": "deny", "HTTP": {"PathPrefix": "/admin/"}},
+            {"Action": "allow", "HTTP": {"PathRegex": "/orders/[0-9]+", "Methods": ["GET"]}, "JWT": JWT},
+            {"Action": "allow", "HTTP": {"PathPrefix": "/"}},
+        ]},
+        {"ID": "2", "SourceName": "*", "DestinationName": "api", "Permissions": [
+            {"Action": "allow", "HTTP": {"PathPrefix": "/public/"}},
+            {"Action": "deny", "HTTP": {"PathPrefix": "/admin/"}},
+        ]},
+    ],
+}  # fmt: skip
+PROTECTING = {
+    "/v1/config/api-gateway": [listeners("") | {"Status": {}, "ModifyIndex": 1}],
+    "/v1/config/http-route": [
+        route(
+            rule("/admin/", "api", JWT=JWT),
+            {"Matches": [{"Path": {"Match": "exact", "Value": "/admin.css"}}], "Services": [{"Name": "api"}]},
+            rule("/other/", "other", JWT=JWT),
+            rule("/", "api"),
+        )
+    ],
+}
+HARMLESS = [("GET", path) for path in ("/admin.css", "/administrator", "/orders/{n}", "/Other/a")]
+
+
+def affected(replies: dict[str, Any], capsys: pytest.CaptureFixture[str], *pairs: Any, **seen: Any) -> list[str]:
+    out = preview_of(replies | {"/v1/mesh/seen": {"Pairs": pairs, **seen}}, capsys, Cluster())
+    return [line for line in out.splitlines() if line.startswith("- ")]
+
+
+def test_a_dry_run_names_the_recorded_calls_that_are_other_spellings(capsys: pytest.CaptureFixture[str]) -> None:
+    calls = pair("web", "api", *HARMLESS, ("GET", "/admin.js"), ("GET", "/orders/{n}.json"))
+    assert affected(RESTRICTING, capsys, calls, pair("cart", "api", ("GET", "/Admin/a"))) == [
+        "- intention web => api: GET /admin.js from web will be denied, as another spelling of permission 2 "
+        "(/admin/*)",
+        "- intention web => api: GET /orders/{n}.json from web will need a JWT, as another spelling of permission 3 "
+        "(GET ~/orders/[0-9]+)",
+    ]
+    calls = pair("web", "api", *HARMLESS, ("GET", "/admin.js"), ("GET", "/admin/keys"))
+    assert affected(PROTECTING, capsys, calls) == [
+        "- http-route site: GET /admin.js through web will be restricted, as another spelling of rule 1 (/admin/*)"
+    ]
+    assert affected(RESTRICTING | PROTECTING, capsys, pair("web", "api", *HARMLESS)) == []
+
+
+@pytest.mark.parametrize(
+    ("pairs", "seen"),
+    [
+        ([], {}),
+        ([pair("web", "api")], {}),
+        ([pair("web", "api", *HARMLESS, ("", ""))], {}),
+        ([pair("web", "api", *HARMLESS)], {"Uncounted": ["api"]}),
+        ([pair("web", "api", *HARMLESS)], {"Silent": ["host-1"]}),
+    ],
+)
+def test_a_dry_run_names_the_rules_where_paths_are_unknown(
+    pairs: list[Any], seen: dict[str, Any], capsys: pytest.CaptureFixture[str]
+) -> None:
+    lines = affected(RESTRICTING | PROTECTING, capsys, *pairs, **seen)
+    assert [line.partition(" will also restrict other spellings")[0] for line in lines] == [
+        "- http-route site: rule 1 (/admin/*)",
+        "- intention web => api: permission 2 (/admin/*)",
+        "- intention web => api: permission 3 (GET ~/orders/[0-9]+)",
+    ]
