@@ -239,3 +239,17 @@ async def test_an_entry_with_a_rule_for_an_instance_checks_that_it_can_match(emp
     async with page.expect_request("**/v1/connect/enforcement?*") as asked:
         await click(page, "Create")
     assert re.findall("instance=([^&]*)", (await asked.value).url) == ["web%3Aweb-1"]
+
+
+async def test_a_preview_counts_rejected_calls_only_if_the_rule_allows_them_all(empty: Node, page: Page) -> None:
+    await empty.put("/v1/config", {"Kind": "service-defaults", "Name": "api", "Protocol": "http"})
+    await empty.put(EXACT.format("web", "api"), {"Action": "deny"})
+    backend_of(empty).traffic = meshes.traffic([meshes.refused("web", "api", 2.5)])
+    await page.goto("/ui/intentions?q=")
+    await page.get_by_role("link", name="web", exact=True).click()
+    await page.get_by_role("radio", name="Allowed").check()
+    preview = page.get_by_role("region", name="Effect on live calls")
+    await expect(preview).to_contain_text("web → api2.5 rejected attempts/s")
+    await page.get_by_role("radio", name="By request").check()
+    await page.get_by_label("Path of permission 1").fill("/public/")
+    await expect(preview).to_contain_text("web → apionly the calls that the rule matches")

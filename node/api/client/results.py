@@ -630,6 +630,7 @@ class Effect(TypedDict):
     Unchecked: NotRequired[bool]
     Audited: NotRequired[bool]
     Unrecorded: NotRequired[bool]
+    Partial: NotRequired[bool]
     ID: NotRequired[str]
 
 
