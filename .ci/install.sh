@@ -54,6 +54,7 @@ finish_installing_programs() {
     wait "$debian_pid"
     wait "$others_pid"
     [ "$tier" = merge ] || install_npm_registry
+    [ "$tier" = merge ] || install_frameworks
     export_program_paths
 }
 
@@ -64,6 +65,7 @@ install_debian_programs() {
     local tools=(containernetworking-plugins faketime golang-go iproute2 iptables mmdebstrap nftables rpm)
     apt_install "${servers[@]}" "${clients[@]}" "${tools[@]}"
     apt_install busybox-static crun podman uidmap  # rootless containers
+    [ "$tier" = merge ] || apt_install default-jdk-headless puma ruby-railties tomcat10-common
     unpack_kubernetes_runtime
     stop_debian_services
 }
@@ -112,6 +114,19 @@ install_npm_registry() {
     timeout 300 npm install --silent --no-audit --no-fund --prefix /opt/verdaccio verdaccio@6.10.4 || true
 }
 
+# The applications of tests/e2e/applications. Rails, Tomcat and nginx are Debian's.
+install_frameworks() {
+    local npm_packages=(express@5.3.0) python_packages=(django==6.1.4 djangorestframework==3.18.4 flask==3.1.3)
+    local all="${npm_packages[*]} ${python_packages[*]}"
+    ! cmp -s - /opt/frameworks/packages <<<"$all" || return 0
+    rm -rf /opt/frameworks
+    if timeout 300 npm install --silent --no-audit --no-fund --prefix /opt/frameworks "${npm_packages[@]}" &&
+        python3 -m venv /opt/frameworks/python &&
+        timeout 300 /opt/frameworks/python/bin/pip install -q "${python_packages[@]}"; then
+        echo "$all" >/opt/frameworks/packages
+    fi
+}
+
 # The tests find these programs through variables such as CONSUL_PROGRAM.
 export_program_paths() {
     local program name
@@ -131,6 +146,7 @@ require_programs() {
     for program in "${PROGRAMS[@]}" /opt/kubernetes/env/bin/kubelet; do
         [ -x "$program" ] || fail "$program could not be installed. Check micromamba, npm and the network, and run this again"
     done
+    [ -f /opt/frameworks/packages ] || fail "Express, Django or Flask could not be installed. Check npm, pip and the network, and run this again"
 }
 
 # Prints what the demo and the unit tests need on another Python.
