@@ -35,6 +35,8 @@ def refusal_of(decision: Decision | None, request: str, source: str, destination
         )
     elif not request:
         text = f"{subject} has HTTP permissions, but this call was not an HTTP request."
+    elif decision.ambiguous:
+        text = f"{subject} has permissions for paths, which reject the ambiguous path of {request}."
     elif decision.by_deny_permission:
         text = f"{subject} has a permission that denies {request}{alias}."
     else:
@@ -51,6 +53,8 @@ def cause_of(decision: Decision | None, port: str = "") -> RefusalCause:
         kind = decision.jwt_reply.refusal_kind
     elif decision.by_deny_permission:
         kind = RefusalKind.DENY_PERMISSION.value
+    elif decision.ambiguous:
+        kind = RefusalKind.AMBIGUOUS_PATH.value
     return RefusalCause(port=port or UNSET, kind=kind)
 
 

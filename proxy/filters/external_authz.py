@@ -23,6 +23,7 @@ from proxy.router.app_client import AppClient
 from proxy.router.router import Router
 from proxy.router.subrequest import KeepClientCert, SubrequestFailed, Subrequests
 from raftstate.model.proxy.external_authz import ExternalAuthz
+from raftstate.model.proxy.normalization import KEEP_ADVICE
 from raftstate.model.proxy.sidecar import SidecarSelf
 
 RouterLookup = Callable[[str], Router | None]
@@ -88,7 +89,9 @@ class ExternalAuthzFilter(AuthServiceFilter):
         request = Request(exchange.method_name, exchange.target.decode("latin-1"))
         request.normalization = self._me.normalization
         if request.strict_ambiguity:
-            return LocalReply(400, BAD_REQUEST, f"{request.strict_ambiguity}, which external authorization rejects")
+            advice = f": to allow it, {KEEP_ADVICE}" if request.has_escaped_slash else ""
+            text = f"{request.strict_ambiguity}, which external authorization rejects{advice}"
+            return LocalReply(400, BAD_REQUEST, text)
         exchange.target = request.forward_target.encode("latin-1")
         return None
 

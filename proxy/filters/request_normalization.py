@@ -27,7 +27,8 @@ _SLASHES: Final = re.compile(rb"/{2,}")
 _ESCAPED_SLASH: Final = LocalReply(
     400,
     BAD_REQUEST,
-    f"path has an escaped slash or backslash, which {setting('PathWithEscapedSlashesAction')} rejects",
+    f"path has an escaped slash or backslash, which {setting('PathWithEscapedSlashesAction')} rejects: "
+    f"to allow it, set that to {KEEP_UNCHANGED}",
 )
 _UNDERSCORE: Final = LocalReply(
     400, BAD_REQUEST, f"a header name has an underscore, which {setting('HeadersWithUnderscoresAction')} rejects"

@@ -58,11 +58,15 @@ class Case(StrEnum):
 
     # Which intention denies the calls
     EXACT = "exact"
-    OTHER_SPELLING = "other-spelling"
+    OVERRULED = "overruled"
     INSTANCE = "instance"
     PERMISSIONS = "permissions"
     DENY_PERMISSION = "deny-permission"
+    KEEP_PATH = "keep-path"
+    KEEP_AND_PERMIT = "keep-and-permit"
+    AMBIGUOUS_PATH = "ambiguous-path"
     PORTS = "ports"
+    AT_PORT = "at-port"
     FROM_PEER = "from-peer"
     TO_PEER = "to-peer"
     TO_DATACENTER = "to-datacenter"

@@ -4,6 +4,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
 from functools import cached_property
+from itertools import product
 
 from msgspec.structs import replace
 
@@ -20,6 +21,7 @@ from node.backend.protocol.migration_rpcs import MigrationStatus
 from node.backend.protocol.operator_rpcs import PendingUpgrade
 from node.backend.protocol.reports import RouteTraffic
 from node.host.process_state.status import Condition
+from node.observability.diagnosis.advice import Calls
 from node.observability.diagnosis.clusters import Datacenters, Peerings
 from node.observability.diagnosis.declared import Declared, Key
 from node.observability.diagnosis.instances import InstanceStatus, instance_status
@@ -68,6 +70,8 @@ class Decision(Enum):
     """By the default policy or a wildcard."""
     DENIED_EXACTLY = auto()
     """By an intention for just this pair."""
+    OVERRULED = auto()
+    """By an intention that must be changed or deleted, because allowing the pair would not be the narrowest fix."""
     PER_INSTANCE = auto()
     """By an intention for an instance, although the services may call each other."""
     PER_REQUEST = auto()
@@ -240,6 +244,11 @@ class Evidence:
         return compile_policy(self.intentions, self.default_allow, port=ANY_PORT)
 
     @cached_property
+    def calls(self) -> Calls:
+        """The intentions, for trying changes to them."""
+        return Calls(self.intentions, self.default_allow)
+
+    @cached_property
     def port_uses(self) -> Sequence[PortUse]:
         """The named ports in intentions, entries and declared upstreams."""
         upstreams = (
@@ -275,9 +284,13 @@ class Evidence:
             return True
         return any(
             self.policy.decide(Identity(service=source, instance=caller), target, callee).allowed
-            for caller in [proxy.instance for proxy in self.traffic.proxies_of(source)] or [""]
-            for callee in [item.instance for item in callees] or [""]
+            for caller, callee in self.instance_pairs(source, target)
         )
+
+    def instance_pairs(self, source: str, target: str) -> Iterator[tuple[str, str]]:
+        """Return the IDs of two services' instances in each combination. One without proxies has an empty ID."""
+        callers, callees = ([item.instance for item in self.traffic.proxies_of(name)] for name in (source, target))
+        return product(callers or [""], callees or [""])
 
     def unconfirmed_nodes(self, service: str) -> list[str]:
         """Return the nodes on which a service's proxies may not have the current intentions."""

@@ -37,6 +37,8 @@ def how_to_allow(source: str, destination: str, decision: Decision | None, port:
         flags += "-port", port
     if decision is Decision.PER_INSTANCE:
         return Remedy(Case.INSTANCE)
+    if decision is Decision.OVERRULED:
+        return Remedy(Case.OVERRULED)
     if decision in (Decision.PER_REQUEST, Decision.PER_REQUEST_WITH_DENY):
         return Remedy(Case.PERMISSIONS)
     if decision in (Decision.PER_PORT, Decision.OMITTED_PORT) and not peer_of(cluster):
@@ -50,6 +52,8 @@ def how_to_allow(source: str, destination: str, decision: Decision | None, port:
         return Remedy(Case.FROM_PEER, peer=caller.peer, arguments=arguments)
     if caller.cluster:
         return Remedy(Case.TO_DATACENTER, arguments=(*flags, caller.service, destination))
+    if port:
+        return Remedy(Case.AT_PORT, arguments=(*flags, source, destination))
     return Remedy(Case.EXACT if is_exact else Case.USUAL)
 
 

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
+from node.observability.diagnosis.advice import Call, Denial
 from node.observability.diagnosis.cases import Case
 from node.observability.diagnosis.catalog import paths as codes
 from node.observability.diagnosis.catalog.cluster import CLOCK_SKEW
@@ -33,9 +34,11 @@ from raftstate.model.proxy.traffic import DEPRIORITIZED
 from raftstate.model.values.clusters import describe_cluster, split_qualified_name
 from raftstate.model.values.name_case import name_key
 from raftstate.model.values.wording import describe_ports
+from raftstate.model.wire import from_fields_of
 
 PATH_REMEDY = "check the logs of the sidecars and gateways on the path, and that no firewall blocks their ports"
 """What ``lictor why`` advises if the only other remedy is to run it."""
+_DENIALS = ("denied", "token")
 _MISLEADING_NAMES = (SERVICE_TWINS, OTHER_SPELLING_APPLIES, INTENTION_NAMES_INSTANCE)
 
 
@@ -125,7 +128,19 @@ def reason_for(diagnosis: Diagnosis, finding: Finding, path: Path | None = None)
             entries, service, Reason(cause, text, remedy), streaks, path.request, path.sent_target
         )
     blamed = [*_blamed(root, path), *_blamed(finding, path), *("/".join(key) for key in entries)]
-    return Reason(cause, text, remedy, root.code.id, tuple(dict.fromkeys(filter(None, blamed))))
+    call = _denied_call(finding, path) if root.cause in _DENIALS and not is_upstream else None
+    blamed += call.own_objects() if call else ()
+    reason = Reason(cause, text, remedy, root.code.id, tuple(dict.fromkeys(filter(None, blamed))))
+    return from_fields_of(Denial, reason, call=call) if call else reason
+
+
+def _denied_call(finding: Finding, path: Path | None) -> Call | None:
+    """Return the path's call, if it is the one that a finding is about."""
+    if path is None or finding.cause not in _DENIALS or path.is_unexported:
+        return None
+    subject = finding.subject
+    is_own = subject.source in ("", path.source) and subject.service in ("", path.verdict.service)
+    return path.verdict.call if is_own else None
 
 
 def _blamed(finding: Finding, path: Path | None) -> Iterator[str]:
@@ -135,7 +150,7 @@ def _blamed(finding: Finding, path: Path | None) -> Iterator[str]:
     yield f"api-gateway/{name.partition('/')[0]}" if kind == LISTENER else subject.object
     if finding.cause == "not-registered":
         yield f"service/{subject.service}"
-    elif finding.cause in ("denied", "token"):
+    elif finding.cause in _DENIALS:
         source = subject.source
         service = subject.service
         if path is not None and not source:

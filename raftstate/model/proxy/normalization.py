@@ -14,6 +14,9 @@ def setting(field: str) -> str:
     return f"HTTP.Incoming.RequestNormalization.{field} in the mesh entry"
 
 
+KEEP_ADVICE = f"set {setting('PathWithEscapedSlashesAction')} to {KEEP_UNCHANGED}"
+
+
 class RequestNormalization(Wire, frozen=True, omit_defaults=True):
     """The mesh-wide settings. An empty action is the default."""
 

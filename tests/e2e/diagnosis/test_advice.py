@@ -151,7 +151,7 @@ REPAIRS = [
         "intentions delete",
         WHY,
         ("intentions create -deny WEB shop",),
-        "paths.DENIED_BY_INTENTION",
+        "paths._FIXES",
         {"intention WEB shop"},
     ),
     Repair(

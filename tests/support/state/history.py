@@ -1,12 +1,14 @@
 """A state machine with its history, without a cluster."""
 
 import secrets
+from contextlib import asynccontextmanager
 
 import msgspec
 from msgspec.structs import replace
 
 from node.api.http.endpoints.history.batches import writes_of
 from node.backend.protocol import history_rpcs as h
+from node.backend.state_reads.store_reads import StoreReads
 from node.config.settings import HistorySettings
 from node.observability.history.archive import Archive
 from node.observability.history.backfill import copy_page
@@ -24,6 +26,7 @@ from raftstate.state import levels
 from raftstate.state.commands import KVSet
 from raftstate.state.envelope import Envelope, encode_envelope
 from raftstate.state.machine import StateMachine
+from tests.support.api import http_api
 
 EVERYTHING = Viewer(ALLOW_ALL)
 
@@ -103,3 +106,18 @@ class Recorded:
         if isinstance(rpc, h.CopyHistory):
             return msgspec.msgpack.encode(await copy_page(self.recorder, rpc))
         return msgspec.msgpack.encode(await self.recorder.use(Archive.coverage))
+
+
+@asynccontextmanager
+async def serving_history(directory, **options):
+    """Yield an agent whose backend keeps a history, and that history."""
+    history = Recorded(directory / "history")
+    backend = http_api.SigningBackend(http_api.TestCa())
+    backend.machine = history.machine
+    backend.reads = StoreReads(history.machine, backend.watches)
+    backend._index = history.store.index
+    backend._handlers[h.PlanUndo] = lambda request: history.planner.page(EVERYTHING, request)
+    backend._handlers[h.ListHistory] = lambda request: list_history(history.recorder, EVERYTHING, request)
+    async with http_api.serving(directory, backend=backend, **options) as node:
+        yield node, history
+    await backend.close()

@@ -14,6 +14,7 @@ from node.observability.diagnosis.catalog.configuration import (
     MISSING_SERVICE,
     NO_TARGET,
     NOT_ENFORCED,
+    OVERRULED,
     READ_ENTRY,
     REPLACE,
 )
@@ -28,6 +29,7 @@ from node.observability.diagnosis.catalog.instances import (
     WRONG_ADDRESS,
 )
 from node.observability.diagnosis.findings import DEGRADED, NOTE, REFUSED, STOPPED, WARNING, Code
+from raftstate.model.proxy.normalization import KEEP_ADVICE
 
 WHY = "lictor why {source!q} {service!q}"
 RAISE_LIMIT = {
@@ -46,6 +48,10 @@ EXTERNAL_TLS = "if it expects TLS, set its CAFile and SNI; otherwise " + EGRESS_
 ALLOW_CASES = {
     Case.USUAL: ALLOW,
     Case.EXACT: REPLACE,
+    Case.AT_PORT: "to allow these calls: lictor intentions create {arguments!q}",
+    **OVERRULED,
+    Case.AMBIGUOUS_PATH: "send the paths in their plain form. Or " + KEEP_ADVICE + ", which forwards a path if the "
+    "permissions allow all of its interpretations",
     Case.PERMISSIONS: "to allow these calls, add a permission to the intention that applies: lictor intentions match "
     "{service!q}",
     Case.PORTS: "to allow these calls, change the Ports of the intention that applies: lictor intentions "
@@ -124,7 +130,7 @@ CALLS_WERE_DENIED = Code(
 )
 _DENIALS = [CALLS_DENIED, CALLS_DENIED_BY_RULE, REQUESTS_DENIED]
 TARGET_DENIED = Code(
-    "route-target-denied", "denied", WARNING, DENIAL, ALLOW,
+    "route-target-denied", "denied", WARNING, DENIAL, ALLOW, OVERRULED,
     explained_by=[NOT_ENFORCED, _BY_INTENTION, (CALLS, _DENIALS)],
 )
 CALLS_AUDITED = Code(

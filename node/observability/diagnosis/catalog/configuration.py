@@ -36,6 +36,10 @@ BY_PEERING = (CLUSTER, [PEERING_TERMINATED])
 DENIAL = "{effect}: calls from {source} to {service} {are_denied}: {reason}"
 ALLOW = "to allow these calls: lictor intentions create {source!q} {service!q}"
 REPLACE = "to allow these calls: lictor intentions create -replace {source!q} {service!q}"
+OVERRULED = {
+    Case.OVERRULED: "if that is not intended, change the intentions that deny them: lictor intentions match "
+    "{service!q}"
+}
 _LISTENER = "listener {listener} of the gateway {gateway}"
 _UPSTREAM = "the upstream {upstream} of {instance}"
 _REPLACE_CERTIFICATE = {
@@ -100,11 +104,11 @@ NO_TARGET = [UPSTREAM_AMBIGUOUS, UPSTREAM_WITHOUT_TARGET, REMOTE_UPSTREAM_WITHOU
 NOT_ENFORCED = (SERVICE, [PROXY_BEHIND])
 """Nothing says that calls are denied while a proxy of their destination may allow them."""
 INTENTION_MISSING = Code(
-    "intention-missing", "denied", REFUSED, DENIAL, ALLOW, explained_by=[NOT_ENFORCED, (CALLS, [])]
+    "intention-missing", "denied", REFUSED, DENIAL, ALLOW, OVERRULED, explained_by=[NOT_ENFORCED, (CALLS, [])]
 )
 INTENTION_DENIES = Code(
     "intention-denies", "denied", WARNING, DENIAL, REPLACE,
-    {Case.INSTANCE: "if that is not intended, delete the instance's intention"},
+    {Case.INSTANCE: "if that is not intended, delete the instance's intention", **OVERRULED},
     explained_by=[NOT_ENFORCED, (CALLS, [])], state=FAILING, is_deliberate=True,
 )
 

@@ -20,10 +20,20 @@ from node.observability.diagnosis.catalog.instances import (
 )
 from node.observability.diagnosis.findings import REFUSED, STOPPED, UNVERIFIED, WARNING, Code
 from raftstate.model.proxy.aliases import GATEWAY_EXCEPTION
+from raftstate.model.proxy.normalization import KEEP_ADVICE
 
 _CHAIN = "lictor config chain {chain!q}"
 _REGISTER = "on its host: lictor services register -name {service!q} -port PORT"
 _CREATE = "lictor intentions create -from {caller!q} -to {target!q}"
+_GET = "lictor intentions get {pair!q}"
+_FIXES = {
+    Case.EXACT: _CREATE + " -replace",
+    Case.DELETED: "delete the intention that denies it: lictor intentions delete {pair!q}",
+    Case.OVERRULED: "the intention {obstacle} denies it even if {caller} => {service} allows it. If that is not "
+    "intended, change it: " + _GET,
+    Case.PORTS: "change the Ports of the intention {obstacle}: " + _GET,
+}
+_OWN_COPY = "that intention also applies to other services, so copy it to {caller} => {service}, and "
 _NOT_ACCEPTED = "{instance} does not accept the call: {error}"
 _OPEN_PORT = "allow traffic to {address} from the hosts of {source}, and check that no other process listens there"
 _BY_CLOCK = [(NODE, [CLOCK_SKEW])]
@@ -94,19 +104,15 @@ ROUTED_ELSEWHERE = Code(
     "calls to {service} succeed, but go to {targets}: {entry} routes them there", _CHAIN,
 )
 NO_INTENTION = Code(
-    "no-intention", "denied", REFUSED, "denied: no intention allows {caller} to call {service}", _CREATE
+    "no-intention", "denied", REFUSED, "denied: no intention allows {caller} to call {service}", _CREATE, _FIXES
 )
 DENIED_BY_INTENTION = Code(
-    "denied-by-intention", "denied", REFUSED, "denied by intention {intention}",
-    _CREATE,
-    {
-        Case.EXACT: _CREATE + " -replace",
-        Case.OTHER_SPELLING: "a denial applies to every spelling, so delete it: lictor intentions delete {pair!q}",
-    },
+    "denied-by-intention", "denied", REFUSED, "denied by intention {intention}", _CREATE, _FIXES
 )
 DENIED_BY_PORTS = Code(
     "denied-by-ports", "denied", REFUSED, "the call to {port} is denied by intention {intention}: {reason}",
-    "change its Ports: lictor intentions get {pair!q}",
+    "change its Ports: " + _GET,
+    {Case.SHARED: _OWN_COPY + "change the Ports of the copy: " + _GET},
 )
 DENIED_ON_TCP_PORT = Code(
     "denied-on-tcp-port", "denied", REFUSED,
@@ -120,8 +126,13 @@ PORT_UNKNOWN = Code(
 DENIED_BY_PERMISSIONS = Code(
     "denied-by-permissions", "denied", REFUSED,
     "{request} is denied by the permissions of intention {intention}: {reason}",
-    "add a permission to it: lictor intentions get {pair!q}",
-    {Case.DENY_PERMISSION: "if that is not intended, change the permission: lictor intentions get {pair!q}"},
+    "add a permission to it: " + _GET,
+    {Case.DENY_PERMISSION: "if that is not intended, change the permission: " + _GET,
+     Case.SHARED: _OWN_COPY + "add a permission to the copy: " + _GET,
+     Case.KEEP_PATH: KEEP_ADVICE,
+     Case.KEEP_AND_PERMIT: KEEP_ADVICE + ", and add a permission for the path: " + _GET,
+     Case.AMBIGUOUS_PATH: "send the path in its plain form; even with KEEP_UNCHANGED, some interpretation of it "
+     "would be denied"},
 )
 
 CLUSTER_NOT_TRUSTED = Code("cluster-not-trusted", "certificate", STOPPED, NOT_LINKED, CHECK_LINK)

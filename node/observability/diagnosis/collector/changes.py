@@ -1,8 +1,10 @@
 """Reads the history for a diagnosis: the recent changes to the objects that ``lictor why`` blames."""
 
 import asyncio
+import shlex
 import time
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from typing import Any, NamedTuple
 
 import msgspec
@@ -11,9 +13,12 @@ from node.backend.acl.tokens import caller_token
 from node.backend.protocol import history_rpcs as h
 from node.backend.protocol.declarations import call_operator
 from node.errors import NodeError
+from node.observability.diagnosis.advice import Call, Denial, undone
 from node.observability.diagnosis.collector import Collector
+from node.observability.diagnosis.findings import Reason
 from node.observability.diagnosis.routing import CHAIN_KINDS
 from node.observability.diagnosis.rules import duration
+from node.observability.history.rows import row_of
 from raftstate.entries.gateway_routes import ROUTE_KINDS
 from raftstate.model.values.times import parse_time
 
@@ -23,15 +28,19 @@ CHANGES_MAX = 3
 TIMEOUT_S = 4.0
 _ROUTING_CAUSES = ("route", "not-registered", "errors")
 
+Suspect = tuple[h.Entry, h.RowChange]
+
 
 class RecentChanges(NamedTuple):
-    """Descriptions of changes, the newest first."""
+    """Descriptions of changes: the one to undo, and then the newest first."""
 
     texts: list[str]
     undo_index: int = 0
     undo_id: str = ""
     undo_object: str = ""
-    """The write and the object of the first one, if it can be undone."""
+    """The write and the object of the first one, if undoing it is advised."""
+    remedy: str = ""
+    """The reason's remedy, or the undo if that allows less."""
 
     @property
     def fields(self) -> dict[str, Any]:
@@ -51,20 +60,63 @@ async def recent_entries(collector: Collector, selector: h.Selector) -> list[h.E
         return []
 
 
-async def recent_changes(collector: Collector, objects: tuple[str, ...], cause: str) -> RecentChanges:
-    """Describe the last change of each object that a diagnosis with this cause blames."""
+async def recent_changes(collector: Collector, reason: Reason) -> RecentChanges:
+    """Describe the last change of each object that a diagnosis blames."""
+    objects = reason.objects
     entries = await recent_entries(collector, h.Selector(objects, is_exact=True)) if objects else []
-    suspects = list(_suspects(entries, objects, cause))[:CHANGES_MAX]
-    texts = [_describe(entry, change) for entry, change in suspects]
-    if not suspects or not suspects[0][1].can_undo:
-        return RecentChanges(texts)
-    entry, change = suspects[0]
-    return RecentChanges(texts, entry.index, entry.id, change.object)
+    suspects = list(_suspects(entries, objects, reason.cause))
+    undo = None
+    remedy = reason.remedy
+    if isinstance(reason, Denial) and (fix := await _undo_that_fixes(collector, reason.call, suspects)):
+        undo, after = fix
+        if _has_conditions(after) and not _has_conditions(reason.call):  # the remedy is a plain intention
+            command = shlex.join(("lictor", "undo", undo[0].id, undo[1].object))
+            remedy = f"bring back the earlier permissions or ports: {command}"
+    elif suspects and reason.cause != "denied" and _can_undo_untried(suspects[0][1]):
+        undo = suspects[0]
+    suspects.sort(key=lambda suspect: suspect is not undo)
+    texts = [_describe(*suspect) for suspect in suspects[:CHANGES_MAX]]
+    if undo is None:
+        return RecentChanges(texts, remedy=remedy)
+    entry, change = undo
+    return RecentChanges(texts, entry.index, entry.id, change.object, remedy)
 
 
-def _suspects(
-    entries: Sequence[h.Entry], objects: tuple[str, ...], cause: str
-) -> Iterator[tuple[h.Entry, h.RowChange]]:
+def _can_undo_untried(change: h.RowChange) -> bool:
+    return change.can_undo and change.kind not in (h.INTENTION, h.ENTRY_JWT)
+
+
+def _has_conditions(call: Call) -> bool:
+    """Whether the intentions allow less than a plain one would."""
+    decision = call.decision()
+    return bool(decision.permissions or (decision.intention and decision.intention.ports))
+
+
+async def _undo_that_fixes(
+    collector: Collector, call: Call, suspects: Sequence[Suspect]
+) -> tuple[Suspect, Call] | None:
+    """Return the change of the most specific intention whose undo lets the call pass, and the call afterwards."""
+    undoable = {suspect[1].object: suspect for suspect in suspects if suspect[1].can_undo}
+    with suppress(NodeError, TimeoutError):  # an undo that cannot be tried is not offered
+        async with asyncio.timeout(TIMEOUT_S):
+            for suspect in filter(None, map(undoable.get, call.own_objects())):
+                if after := await _after_undo(collector, call, *suspect):
+                    return suspect, after
+    return None
+
+
+async def _after_undo(collector: Collector, call: Call, entry: h.Entry, change: h.RowChange) -> Call | None:
+    """Try the plan that ``lictor undo`` would make."""
+    request = h.PlanUndo(caller_token.get(), entry.index, id=entry.id, selector=h.Selector((change.object,)))
+    plan = msgspec.convert(await call_operator(collector.unfiltered, request), h.UndoPage)
+    if plan.obstacles or any(item.kind != h.INTENTION for item in plan.reversals):
+        return None
+    removed = [row_of(h.INTENTION, item.current) for item in plan.reversals if item.current]
+    added = [row_of(h.INTENTION, item.target) for item in plan.reversals if item.target]
+    return undone(call, removed, added)
+
+
+def _suspects(entries: Sequence[h.Entry], objects: tuple[str, ...], cause: str) -> Iterator[Suspect]:
     remaining = set(objects)
     for entry in entries:
         for change in entry.changes:

@@ -1,10 +1,14 @@
 """Decides whether the intentions allow a path's calls."""
 
 from collections.abc import Collection, Iterable, Sequence
+from dataclasses import replace
 from typing import Any
+
+import msgspec
 
 from node.backend.selection.named_ports import app_ports
 from node.backend.selection.proxy_settings import mode_of
+from node.observability.diagnosis.advice import Calls, fix_for
 from node.observability.diagnosis.collector import Collector
 from node.observability.diagnosis.collector.ends import Callees, End, defaults_of, instances_of, rows_of
 from node.observability.diagnosis.collector.splits import Leg, active_targets
@@ -126,6 +130,7 @@ class Verdicts:
         every_row, unmatched = _without_unmatched(every_row, self._source.service, callers, callees)
         named_callers = {row.source_name for row in every_row if row.source_service}
         named_callees = {row.destination_name for row in every_row if row.destination_service}
+        calls = Calls(every_row, self._collector.default_allow)
         verdicts: list[tuple[str, Verdict]] = []
         for callee in _representatives([item.id for item in callees], named_callees) or [""]:
             rows = [row for row in every_row if not row.destination_service or row.destination_name == callee]
@@ -136,18 +141,16 @@ class Verdicts:
             for caller in _representatives(working_callers, named_callers) or [self._source.instance]:
                 source = Identity(self._source.service, caller, cluster=cluster, peer=peer)
                 decision = policy.decide(source, service, callee)
-                on_tcp_port = bool(decision.permissions) and port is not None and port.protocol not in HTTP_PROTOCOLS
+                takes_http = port is None or port.protocol in HTTP_PROTOCOLS
+                on_tcp_port = bool(decision.permissions) and not takes_http
+                request = self._request(source, service, routed)
                 by_ports = not decision.allowed and decision.intention is not None and bool(decision.intention.ports)
-                if decision.permissions and self._request_line is not None:
-                    request = Request.of(*self._request_line)
-                    if routed is not None:
-                        request = Request(routed.method_name, routed.target.decode("latin-1"), routed.headers)
-                    request.normalization = normalization_of(self._entries.get(("mesh", "mesh")))
-                    request.client_cert = self._client_cert(source, service)
+                if decision.permissions and request is not None:
                     decision = policy.decide_request(source, service, callee, request)
                     needs_token = not tokenless_policy.decide_request(source, service, callee, request).allowed
                 else:
                     needs_token = any(permission.action == ALLOW_JWT for permission in decision.permissions)
+                call = calls.between(source, service, callee, name)
                 verdict = Verdict(
                     allowed=decision.allowed and not on_tcp_port,
                     sides=sides_of(decision.intention) if decision.intention is not None else (),
@@ -159,13 +162,25 @@ class Verdicts:
                     port=name,
                     by_ports=by_ports,
                     on_tcp_port=on_tcp_port,
-                    by_deny_permission=decision.by_deny_permission,
+                    call=replace(call, takes_http=takes_http, request=request),
                     unmatched=unmatched,
                 )
                 if verdict.allowed == (self._request_line is None):
-                    return caller, verdict
+                    return caller, _with_fix(verdict)
                 verdicts.append((caller, verdict))
-        return verdicts[0]
+        caller, verdict = verdicts[0]
+        return caller, _with_fix(verdict)
+
+    def _request(self, source: Identity, service: str, routed: RequestView | None) -> Request | None:
+        """Return the request in the question, as the destination's proxy gets it."""
+        if self._request_line is None:
+            return None
+        request = Request.of(*self._request_line)
+        if routed is not None:
+            request = Request(routed.method_name, routed.target.decode("latin-1"), routed.headers)
+        request.normalization = normalization_of(self._entries.get(("mesh", "mesh")))
+        request.client_cert = self._client_cert(source, service)
+        return request
 
     def _called_port(self, callee: str, defaults: Any, proxy_defaults: Any) -> AppPort | None:
         """Return the named port at which an instance gets the calls, if it has named ports."""
@@ -188,6 +203,12 @@ class Verdicts:
 
     def _policy(self, rows: Iterable[Intention], port: str) -> Policy:
         return compile_policy(rows, self._collector.default_allow, JwtVerifier(assumes_valid=True), port)
+
+
+def _with_fix(verdict: Verdict) -> Verdict:
+    if verdict.allowed or verdict.call is None:
+        return verdict
+    return msgspec.structs.replace(verdict, fix=fix_for(verdict.call))
 
 
 def _without_unmatched(

@@ -5,6 +5,7 @@ from typing import Any
 
 import msgspec
 
+from node.observability.diagnosis.advice import Fix, fix_for
 from node.observability.diagnosis.cases import Case
 from node.observability.diagnosis.catalog import calls, instances
 from node.observability.diagnosis.catalog import configuration as codes
@@ -33,6 +34,7 @@ from raftstate.model.proxy.plan import HTTP_PROTOCOLS
 from raftstate.model.proxy.protocol import declared_protocol
 from raftstate.model.proxy.transparent import AMBIGUOUS, parse_upstream_name
 from raftstate.model.rows.catalog import GATEWAYS
+from raftstate.model.rows.intention import ANY_PORT
 from raftstate.model.values.clusters import describe_cluster, peer_of, split_qualified_name
 from raftstate.model.values.identity import Identity
 from raftstate.model.values.pods import object_of
@@ -185,10 +187,21 @@ def denied(
         reason = f"the intention {describe(intention)} denies them"
         if (intention.source_name, intention.destination_name) == (source, target):
             code = codes.INTENTION_DENIES
+    if not decision.allowed and not _is_fixed_by_allowing(evidence, source, target):
+        args["case"] = Case.OVERRULED
     if evidence.is_unconfirmed(target):
         effect = f"once the intentions are enforced, {effect}"
     verdict = are_denied(evidence, target)
     return code(source=source, service=target, effect=effect, are_denied=verdict, reason=reason, **args)
+
+
+def _is_fixed_by_allowing(evidence: Evidence, source: str, target: str) -> bool:
+    """Whether an intention for the two services is the narrowest fix for the calls between some instances."""
+    calls = (
+        evidence.calls.between(Identity(service=source, instance=caller), target, callee, ANY_PORT)
+        for caller, callee in evidence.instance_pairs(source, target)
+    )
+    return any(fix_for(call) in (Fix(Case.USUAL), Fix(Case.EXACT)) for call in calls)
 
 
 @complete_rule

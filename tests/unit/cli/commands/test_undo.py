@@ -10,11 +10,8 @@ from cli.commands.history import undo as undo_command
 from cli.main import main
 from node.api.http.endpoints.history import undo as undo_endpoint
 from node.backend.protocol import history_rpcs as h
-from node.backend.state_reads.store_reads import StoreReads
-from node.observability.history.listing import list_history
 from raftstate.state import commands as c
-from tests.support.api import http_api
-from tests.support.state.history import EVERYTHING, Recorded
+from tests.support.state.history import serving_history
 
 PRIVATE_KEY = b"-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----\n"
 
@@ -48,16 +45,8 @@ class Site:
 
 @pytest.fixture
 async def site(tmp_path, capsys):
-    history = Recorded(tmp_path / "history")
-    backend = http_api.SigningBackend(http_api.TestCa())
-    backend.machine = history.machine
-    backend.reads = StoreReads(history.machine, backend.watches)
-    backend._index = history.store.index
-    backend._handlers[h.PlanUndo] = lambda request: history.planner.page(EVERYTHING, request)
-    backend._handlers[h.ListHistory] = lambda request: list_history(history.recorder, EVERYTHING, request)
-    async with http_api.serving(tmp_path, backend=backend) as node:
+    async with serving_history(tmp_path) as (node, history):
         yield Site(node, history, capsys)
-    await backend.close()
 
 
 async def test_an_undo_changes_nothing_in_a_dry_run_and_nothing_twice(site):

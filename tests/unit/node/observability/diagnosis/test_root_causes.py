@@ -6,6 +6,8 @@ import pytest
 from msgspec.structs import replace
 
 from node.observability.diagnosis import why
+from node.observability.diagnosis.advice import Fix
+from node.observability.diagnosis.cases import Case
 from node.observability.diagnosis.engine import NO_CAUSE, Diagnosis
 from node.observability.diagnosis.evidence import Decision
 from node.observability.diagnosis.findings import NOTHING, Reason
@@ -107,7 +109,7 @@ def test_a_permission_that_denies_is_not_called_missing() -> None:
     pair = meshes.refused("web", "api", 5.0) | {"RefusedBy": {"Reason": "denied", "Text": text}}
     (problem,) = diagnose(meshes.traffic([pair]), decisions={("web", "api"): Decision.PER_REQUEST_WITH_DENY}).problems
     assert problem.text.endswith("has a permission that denies GET /admin.")
-    verdict = Verdict(False, ("web", "api"), True, decision.outcome, by_deny_permission=decision.by_deny_permission)
+    verdict = Verdict(False, ("web", "api"), True, decision.outcome, fix=Fix(Case.DENY_PERMISSION))
     for remedy in (problem.remedy, explain(diagnose(), "web", "api", verdict=verdict).remedy):
         assert remedy.startswith("if that is not intended, change the permission")
 

@@ -10,6 +10,8 @@ from msgspec.structs import replace
 
 from node.backend.protocol.reports import AgentTraffic, PairTraffic
 from node.observability.diagnosis import why
+from node.observability.diagnosis.advice import Fix
+from node.observability.diagnosis.cases import Case
 from node.observability.diagnosis.catalog.paths import HIDDEN
 from node.observability.diagnosis.evidence import Decision
 from node.observability.diagnosis.findings import CAUSES, Reason
@@ -97,8 +99,18 @@ BROKEN: list[tuple[str, dict[str, Any], str, str]] = [
         "restore -service web",
     ),
     ("denied", {"verdict": Verdict(False)}, "no intention allows web to call api", "create -from web -to api"),
-    ("denied", {"verdict": Verdict(False, ("web", "api"))}, "denied by intention web => api", "-replace"),
-    ("denied", {"verdict": Verdict(False, ("WEB", "api"))}, "denied by intention WEB => api", "delete WEB api"),
+    (
+        "denied",
+        {"verdict": Verdict(False, ("web", "api"), fix=Fix(Case.EXACT))},
+        "denied by intention web => api",
+        "-replace",
+    ),
+    (
+        "denied",
+        {"verdict": Verdict(False, ("WEB", "api"), fix=Fix(Case.DELETED))},
+        "denied by intention WEB => api",
+        "delete WEB api",
+    ),
     (
         "denied",
         {"verdict": Verdict(False, ("web", "api"), True, "no permission covers it"), "request": ("GET", "/x")},
