@@ -27,15 +27,17 @@ lazy from node.api.client.results import MeshSeen, SeenPair
 lazy from node.api.desired_state.batches import split_batches
 lazy from node.api.desired_state.plan import Change, plan
 lazy from node.api.desired_state.rows import INTENTION, DesiredState, Row, to_document
-lazy from node.observability.traffic.learn import has_named_requests, last_unknown_request, summarized
+lazy from node.observability.traffic.learn import summarized
 lazy from node.observability.traffic.merge import time_text
-lazy from node.observability.traffic.recent_calls import is_recent
+lazy from node.observability.traffic.recent_calls import is_recent, path_of, recent_requests
+lazy from raftstate.entries.kinds.mesh import normalization_of
+lazy from raftstate.model.proxy.normalization import RequestNormalization
 lazy from raftstate.model.rows.intention import peer_reference
 lazy from raftstate.model.values.identity import Identity
-lazy from raftstate.state.intentions import PERMISSIONS_MAX
 
 ACTION_CHARS_MIN = 16
 PIPE_COLUMNS = 120
+REASONS_SHOWN_MAX = 10
 
 commands = Commands()
 
@@ -60,8 +62,9 @@ def learn(args: Args) -> None:
 
     Deny intentions are kept. So are all intentions of a service whose calls a change might block. Each host outside
     the mesh that a transparent proxy has called becomes an external service. Names in paths stay literal, unless you
-    give the routes. If paths seem to have names, -apply needs routes or -literal for that service. Otherwise it skips
-    the service, and exits with 1. So it does if a caller has too many paths. See docs/reference/predictions.md.
+    give the routes. If paths seem to have names, -apply needs routes for them, or -literal. Otherwise it skips
+    the service, and exits with 1. So it does if a caller would be allowed every request, although paths are recorded.
+    See docs/reference/predictions.md.
     """
     kind = JSON if args.boolean("json") else args.text("format")
     if kind and kind not in SUFFIXES.values():
@@ -84,16 +87,15 @@ def learn(args: Args) -> None:
     prunes = args.boolean("prune")
     egress = plan_egress(api, traffic, time.time() - period_s, args.text("gateway"), applies=applies)
     with Progress("Learning from the calls") as progress:
-        pairs = summarized(traffic, routes.by_service)
+        pairs = summarized(traffic, routes.by_service, _normalization(api))
         traffic = traffic | {"Pairs": cast("list[SeenPair]", pairs)}
         seen = traffic | {"Pairs": cast("list[SeenPair]", [*pairs, *egress.pairs])}
         learned = SafePlan(api, seen, period_s, routes.by_service, progress)
         literals = list(learned.literals())
-        overflowing = learned.overflowing() if applies else set()
         with_names: set[str] = set()
         if applies and not args.boolean("literal"):
-            with_names = routes.lacking(item for item in literals if item.is_changed) - overflowing
-        learned.skipped = with_names | overflowing
+            with_names = routes.lacking((item for item in literals if item.is_changed), pairs, learned.since)
+        learned.skipped = set(with_names)
         rows = learned.rows(prune=prunes or not applies)  # a file may be applied with -prune
         notes = [*_evidence_notes(traffic, learned), *_plan_notes(traffic, learned, rows, pruned=prunes)]
     notes += (*egress.notes, *routes.notes(pairs, learned.since))
@@ -113,18 +115,25 @@ def learn(args: Args) -> None:
     if applies:
         desired = DesiredState([*rows, *egress.rows], {INTENTION})
         _apply(args, api, plan(desired, [*learned.stored, *egress.stored], prune=prunes))
-    if learned.skipped:
-        raise CliError(" ".join(_reasons_to_skip(with_names, overflowing)))
+    if applies and learned.skipped:
+        raise CliError(" ".join(_reasons_to_skip(with_names, set(learned.too_wide))))
 
 
-def _reasons_to_skip(with_names: set[str], overflowing: set[str]) -> Iterator[str]:
+def _normalization(api: Api) -> RequestNormalization | None:
+    return normalization_of(next(iter(api.config.entries("mesh").rows()), None))
+
+
+def _reasons_to_skip(with_names: set[str], too_wide: set[str]) -> Iterator[str]:
     if with_names:
         names = name_list(sorted(with_names))
-        yield f"Skipped {names}, whose paths may have names: pass -route or -openapi, or else -literal."
-    if overflowing:
         yield (
-            f"Skipped {name_list(sorted(overflowing))}, because a caller has too many paths, and would be allowed "
-            "every request. Without -apply, a note names it and the remedy. Or write its intention yourself."
+            f"Skipped {names}, whose paths may have names that no route covers: pass the routes with -route or "
+            "-openapi, or else -literal."
+        )
+    if too_wide:
+        yield (
+            f"Skipped {name_list(sorted(too_wide))}, because a caller would be allowed every request. "
+            "The notes above name it, and the remedy."
         )
 
 
@@ -139,7 +148,11 @@ def _apply(args: Args, api: Api, changes: list[Change]) -> None:
 
 def _print_learned(rows: list[Row], stored_rows: list[Row], observed: MeshSeen) -> None:
     if not rows:
-        echo("No calls were observed, so there is nothing to allow.")
+        echo(
+            "No intention was learned."
+            if observed["Pairs"]
+            else "No calls were observed, so there is nothing to allow."
+        )
         return
     existing = {row.name: row for row in stored_rows}
     calls = {f"{pair['Source']} => {pair['Destination']}": pair for pair in observed["Pairs"]}
@@ -222,6 +235,10 @@ def _plan_notes(observed: MeshSeen, learned: SafePlan, rows: list[Row], *, prune
         yield f"denied calls are excluded: {name_list(denied)}."
     for name, reason in learned.left_out():
         yield f"some requests of {name} are left out: {reason}."
+    for service, reasons in sorted(learned.too_wide.items()):
+        more = [f"and {len(reasons) - REASONS_SHOWN_MAX} more"] if reasons[REASONS_SHOWN_MAX:] else []
+        heading = f"the intentions for {service} stay as they are, because a caller would be allowed every request:"
+        yield "\n  ".join((heading, *reasons[:REASONS_SHOWN_MAX], *more))
     yield from _whole_service_notes(observed, learned, rows)
     too_broad = [row.name for row in learned.stored if row.name not in fields]
     if too_broad and not pruned and not observed.get("Unchecked"):
@@ -231,29 +248,18 @@ def _plan_notes(observed: MeshSeen, learned: SafePlan, rows: list[Row], *, prune
 
 
 def _whole_service_notes(observed: MeshSeen, learned: SafePlan, rows: list[Row]) -> Iterator[str]:
-    """Yield the pairs that are allowed every request, although their destination records paths."""
+    """Yield the pairs that are allowed every request, although some of their paths are recorded."""
     whole = {row.name for row in rows if row.fields.get("Action") == "allow" and not row.fields.get("Ports")}
     explained = {*learned.kept, *learned.skipped, *observed["Uncounted"]}
-    unknown: dict[str, str] = {}
-    too_many: dict[str, None] = {}
+    names: dict[str, None] = {}
     for pair in observed["Pairs"]:
         caller = Identity.named(pair["Source"])
-        service = pair["Destination"]
-        name = f"{peer_reference(caller.peer, caller.service)} => {service}"
-        if name not in whole or not is_recent(pair, learned.since):
-            continue
-        if last := last_unknown_request(pair, learned.since, is_recording=learned.is_recording(service)):
-            unknown[name] = max(last, unknown.get(name, ""))
-        elif explained.isdisjoint((service, "*")) and has_named_requests(pair, learned.since):
-            too_many[name] = None
-    if unknown:
+        name = f"{peer_reference(caller.peer, caller.service)} => {pair['Destination']}"
+        has_paths = is_recent(pair, learned.since) and any(map(path_of, recent_requests(pair, learned.since)))
+        if name in whole and has_paths and explained.isdisjoint((pair["Destination"], "*")):
+            names[name] = None
+    if names:
         yield (
-            f"all requests are allowed for {name_list(list(unknown))}, because some up to {max(unknown.values())} "
-            "were not recorded, did not fit into the record, or no permission can name them. To learn only from "
-            "later calls, use -since."
-        )
-    if names := [name for name in too_many if name not in unknown]:
-        yield (
-            f"all requests are allowed for {name_list(names)}, because their paths need more than {PERMISSIONS_MAX} "
-            "permissions. To need fewer, give the routes with -route or -openapi."
+            f"all requests are allowed for {name_list(list(names))}, because some of their calls have no recorded "
+            "path, or their paths are too many. Use -since for the first, and -route or -openapi for the second."
         )

@@ -50,10 +50,15 @@ class GivenRoutes:
         }
         """By `name_key`."""
 
-    def lacking(self, literals: Iterable[Literals]) -> set[str]:
-        """Return the services whose paths may have names, and that have no routes."""
-        suspected = {item.service for item in literals if item.paths.offers}
-        return {service for service in suspected if name_key(service) not in self.by_service}
+    def lacking(self, literals: Iterable[Literals], pairs: Sequence[Mapping[str, Any]], since: float) -> set[str]:
+        """Return the services with literal paths that may have names, or whose OpenAPI file matches no call."""
+        unmatched = set(self._described)
+        for pair in pairs:
+            if (service := name_key(pair["Destination"])) in unmatched:
+                requests = ((item["Method"], path_of(item)) for item in recent_requests(pair, since))
+                if any(path and self.by_service[service].of_request(method, path) for method, path in requests):
+                    unmatched.remove(service)
+        return {item.service for item in literals if item.paths.offers or name_key(item.service) in unmatched}
 
     def notes(self, pairs: Sequence[Mapping[str, Any]], since: float) -> Iterator[str]:
         """Yield the routes that match no call or that the record hides, and the calls that no route covers."""

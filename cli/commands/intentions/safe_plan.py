@@ -16,10 +16,23 @@ from cli.terminal.progress import Progress
 from node.api.desired_state.plan import Change, plan
 from node.api.desired_state.rows import INTENTION, DesiredState, Row, intention_from_api
 from node.observability.traffic.decisions import Entries, Rules
-from node.observability.traffic.learn import learned_intentions, left_out, literals, overflowing, unused_permissions
+from node.observability.traffic.learn import (
+    has_too_many_paths,
+    learned_intentions,
+    left_out,
+    literals,
+    unplaced,
+    unused_permissions,
+    whole_services,
+)
+from node.observability.traffic.recent_calls import path_of, recent_requests
 from node.observability.traffic.route_templates import Routes
-from raftstate.model.rows.intention import ALLOW, ENFORCE, WILDCARD, Intention, as_written
+from raftstate.entries.kinds.service_defaults import port_protocols
+from raftstate.model.proxy.plan import HTTP_PROTOCOLS
+from raftstate.model.proxy.protocol import declared_protocol
+from raftstate.model.rows.intention import ALLOW, ALLOW_JWT, ENFORCE, WILDCARD, Intention, as_written
 from raftstate.state.intention_tables import intention_key
+from raftstate.state.intentions import PERMISSIONS_MAX, describe
 
 
 class SafePlan:
@@ -45,13 +58,17 @@ class SafePlan:
         self.kept: dict[str, str] = {}
         """The destinations whose intentions are kept, or ``*`` for all, and why."""
         self.skipped: set[str] = set()
-        """The destinations whose intentions must not change at all. Set it before calling `rows`."""
+        """The destinations whose intentions must not change at all. Set it before calling `rows`, which adds more."""
+        self.too_wide: dict[str, list[str]] = {}
+        """Those that `rows` has skipped, because a caller would be allowed every request, and why."""
         self._plans: dict[frozenset[str], list[Intention]] = {}
 
     def rows(self, *, prune: bool) -> list[Row]:
         """Return the intentions. ``prune``: whether the others will be deleted."""
-        frozen = set(self.skipped)  # not even an allow is added for these, because it would inherit a JWT
+        frozen: set[str] = set()  # not even an allow is added for these, because it would inherit a JWT
         while True:
+            self._skip_too_wide()
+            frozen |= self.skipped
             rows = [row for row in self._learned() if not _is_for(frozen, row)]
             rows += (row for row in self.stored if _is_for(frozen, row))
             doubts = self._doubts(plan(DesiredState(rows, {INTENTION}), self.stored, prune=prune))
@@ -87,19 +104,43 @@ class SafePlan:
         for row, paths in literals(self._seen, self._intentions(), self.since, self._routes):
             yield Literals(row.destination_name, paths, stored.get(intention_key(row)) != row.permissions)
 
-    def overflowing(self) -> set[str]:
-        """Return the services that a caller with too many paths would get whole, unless it has that intention now."""
-        allowed = {intention_key(row) for row in self._current if row.action == ALLOW}
-        rows = overflowing(self._seen, self._intentions(), self.since)
-        return {row.destination_name for row in rows if intention_key(row) not in allowed}
+    def _skip_too_wide(self) -> None:
+        """Skip each service that a caller would get whole, although its paths are recorded."""
+        stored = {intention_key(row) for row in map(as_written, self._current) if row.action in (ALLOW, ALLOW_JWT)}
+        ignored = {*self.skipped, *self._seen.get("Uncounted", ())}
+        for row, pair in whole_services(self._seen, self._intentions(), self.since):
+            service = row.destination_name
+            if service not in ignored:
+                reasons = self._why_too_wide(pair, is_stored=intention_key(row) in stored)
+                for reason in reasons:
+                    self.too_wide.setdefault(service, []).append(f"for {describe(row)}, {reason}")
+        self.skipped |= self.too_wide.keys()
+
+    def _why_too_wide(self, pair: Mapping[str, Any], *, is_stored: bool) -> list[str]:
+        requests = recent_requests(pair, self.since)
+        if not has_too_many_paths(requests):
+            has_paths = all(map(path_of, requests)) or self._records_every_call(pair)
+            return list(unplaced(requests)) if has_paths else []
+        if is_stored:  # its owner has chosen that
+            return []
+        if doubt := self.kept.get(pair["Destination"]) or self.kept.get(WILDCARD):
+            return [f"permissions might block calls: {doubt}"]
+        return [
+            f"its paths do not fit into the record, or need more than {PERMISSIONS_MAX} permissions: give the routes "
+            "with -route or -openapi, use -since, or write its intention yourself"
+        ]
+
+    def _records_every_call(self, pair: Mapping[str, Any]) -> bool:
+        """Whether a pair's calls get a path from now on. Connections to a TCP port never do."""
+        service = pair["Destination"]
+        protocols = {pair.get("Protocol"), declared_protocol(self._defaults, service)}
+        ports = port_protocols(self._defaults.get(("service-defaults", service)))
+        is_http = not protocols.isdisjoint(HTTP_PROTOCOLS) and all(item in HTTP_PROTOCOLS for _, item in ports)
+        return is_http and Rules((), False, self._defaults).mode_of(service) != ENFORCE
 
     def keeps(self, service: str) -> bool:
         """Whether a service's intentions are `kept`, although it is not `skipped`."""
         return service not in self.skipped and (service in self.kept or WILDCARD in self.kept)
-
-    def is_recording(self, service: str) -> bool:
-        """Whether a service's sidecars record methods and paths."""
-        return Rules((), False, self._defaults).mode_of(service) != ENFORCE
 
     @cached_property
     def _defaults(self) -> Entries:

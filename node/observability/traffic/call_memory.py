@@ -283,7 +283,11 @@ def ended_since(old: AgentTraffic, new: AgentTraffic) -> AgentTraffic:
 
 def _open(pair: PairTraffic) -> set[tuple[str, str, str] | None]:
     """None stands for the connections."""
-    return {None, *((row.method, row.path, row.pattern) for row in pair.in_flight or ())} if pair.active else set()
+    return (
+        {None, *((row.method, row.path, row.pattern or row.start) for row in pair.in_flight or ())}
+        if pair.active
+        else set()
+    )
 
 
 def without_paths(pair: RememberedPair) -> RememberedPair:

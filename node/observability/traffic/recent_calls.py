@@ -31,5 +31,5 @@ def recent_requests(pair: Mapping[str, Any], since: float) -> list[Mapping[str, 
 
 
 def path_of(request: Mapping[str, Any]) -> str:
-    """Return a request's path or pattern; empty if it is unknown."""
-    return str(request.get("Pattern") or request["Path"])
+    """Return a request's path, pattern or start; empty if it is unknown."""
+    return str(request.get("Pattern") or request.get("Start") or request["Path"])

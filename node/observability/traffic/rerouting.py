@@ -10,7 +10,7 @@ from typing import NamedTuple
 from node.observability.traffic.decisions import Entries
 from node.observability.traffic.path_sets import Overlap, overlap
 from raftstate.entries.compiler import compile_plan
-from raftstate.model.proxy.path_patterns import escaped, exact_regex
+from raftstate.model.proxy.path_patterns import AMBIGUOUS, escaped, exact_regex
 from raftstate.model.proxy.plan import Match, Plan, ResolverNode, Route, RouterNode, Split, SplitterNode
 from raftstate.model.values.name_case import name_key
 
@@ -109,7 +109,7 @@ def matched(match: Match, method: str, path: str, within: Match | None = None) -
         paths = _path_regex(within) if within else ""
     if not regex:
         by_path = Overlap.ALL
-    elif not paths or match.case_insensitive or "%" in paths + regex or ";" in paths:
+    elif not paths or match.case_insensitive or "%" in paths + regex or ";" in paths or AMBIGUOUS in path:
         by_path = Overlap.SOME
     else:
         by_path = overlap(paths, regex)

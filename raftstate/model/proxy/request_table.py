@@ -16,7 +16,7 @@ from raftstate.model.proxy.path_folding import (
     path_of,
     prefixes_of_names,
 )
-from raftstate.model.proxy.path_patterns import ANY, folded_by_shape, is_pattern, may_fold
+from raftstate.model.proxy.path_patterns import AMBIGUOUS, ANY, REST, folded_by_shape, is_pattern, may_fold
 from raftstate.model.proxy.path_secrets import without_secrets
 from raftstate.model.proxy.traffic import UNRECORDED, ObservedRequest
 
@@ -38,7 +38,22 @@ _NO_PATTERN = re.compile("%(?:2F|5C|7F|[01])", re.IGNORECASE)
 """No pattern can stand for a path with an escaped slash or a control character."""
 
 Key = tuple[str, str]
-"""A method, and a path or pattern."""
+"""A method, and a path or pattern. See also `key_of_start`."""
+
+
+def key_of_start(method: str, start: str) -> Key:
+    """Return the key for `ObservedRequest.start`; `UNRECORDED` if that is empty.
+
+    The method gets a space and the start's ending. So only the segments are folded, and only with those of its kind.
+    """
+    if not start:
+        return UNRECORDED
+    segments, _, last = start.rpartition("/")
+    return (f"{method} {last}", segments or "/") if last in (REST, AMBIGUOUS) else (f"{method} ", start)
+
+
+def _escaped(method: str, path: str) -> Key:
+    return method, path if " " in method else path.replace("{", "%7B")
 
 
 class RequestTable:
@@ -57,12 +72,12 @@ class RequestTable:
 
     def record(self, method: str, path: str, now: float) -> None:
         """Add one request."""
-        key = self._key_of(method, path.replace("{", "%7B"))
+        key = self._key_of(*_escaped(method, path))
         self._rows[key] = now, key not in self._rows
 
     def find(self, method: str, path: str) -> ObservedRequest | None:
         """Return the row that has recorded a request, if there is one."""
-        key = method, path.replace("{", "%7B")
+        key = _escaped(method, path)
         if key not in self._rows:
             key = self._row_for(*key)
         return self._request(key) if key in self._rows else None
@@ -70,7 +85,10 @@ class RequestTable:
     def merge(self, requests: Iterable[ObservedRequest]) -> None:
         """Add the rows of another table. Adding the same rows again changes nothing."""
         for item in requests:
-            key = self._key_of(item.method, item.pattern or item.path.replace("{", "%7B"))
+            if item.start:
+                key = self._key_of(*key_of_start(item.method, item.start))
+            else:
+                key = self._key_of(item.method, item.pattern or item.path.replace("{", "%7B"))
             is_new = key not in self._rows
             self._put(key, item.last, item.once, item.until)
             self._has_dropped |= item.dropped
@@ -96,6 +114,10 @@ class RequestTable:
         method, path = key
         last, once = self._rows[key]
         until = self._until.get(key, 0.0)
+        if " " in method:
+            method, _, ending = method.partition(" ")
+            start = f"{path.removesuffix('/')}/{ending}" if ending else path
+            return ObservedRequest(method, "", last, "", once, until, start=start)
         if is_pattern(path):
             return ObservedRequest(method, "", last, path, once, until)
         return ObservedRequest(method, path, last, "", once, until, self._has_dropped and key == UNRECORDED)

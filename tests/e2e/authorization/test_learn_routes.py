@@ -1,6 +1,7 @@
 """``lictor intentions learn`` takes an API's routes, does not guess without them, and works for a large plan."""
 
 import json
+import re
 import time
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -11,6 +12,8 @@ import pytest
 from cli.commands.intentions import prediction
 from node.backend.protocol.call_rpcs import RememberedPair
 from node.observability.traffic import call_memory
+from proxy.admission.seen_requests import RequestRecorder
+from proxy.authz import Request
 from raftstate.model.proxy.traffic import ObservedRequest
 from tests.support.datacenters.status import lictor
 from tests.support.nodes.federation import Datacenter, federation
@@ -77,6 +80,68 @@ async def test_names_need_routes_or_consent(dc: Datacenter, tmp_path: Path, monk
     assert "Nothing to do" in await lictor(dc, *words)
 
 
+def record(dc: Datacenter, source: str, destination: str, *paths: str) -> None:
+    """Like `remember`, with what a sidecar makes of the paths."""
+    now = time.time()
+    recorder = RequestRecorder()
+    for path in paths:
+        recorder.record(source, Request("GET", path), now)
+    server: Any = dc.nodes["server-1"]._server
+    pair = RememberedPair(source, destination, "http", len(paths), now, requests=recorder.requests_from(source))
+    server.mesh.calls.memory.add([pair], now)
+
+
+async def test_an_odd_path_needs_a_route_and_opens_no_service(dc: Datacenter) -> None:
+    apply = "intentions", "learn", "-apply", "-prune", "-literal"
+    record(dc, "web", "files", "/health", "/reports/" + "/".join(["folder" * 20] * 9))
+    record(dc, "web", "npm", "/health", "/packages/@acme%2Fui")
+    await lictor(dc, "intentions", "create", "web", "npm")
+    output = await lictor(dc, *apply, code=1)
+    assert "Skipped files, npm, because" in output
+    assert "no permission can name GET /reports/{any}/" in output
+    assert re.search("no permission can name GET /packages/{ambiguous}: .* KEEP_UNCHANGED", output)
+    assert await stored(dc) == {"*": [], "npm": []}
+
+    routes = "-route", "files=/reports/{key...}", "-route", "npm=/packages/{name...}"
+    assert "Skipped npm, because" in await lictor(dc, *apply, *routes, code=1)
+    normalization = {"RequestNormalization": {"PathWithEscapedSlashesAction": "KEEP_UNCHANGED"}}
+    await dc.put("/v1/config", {"Kind": "mesh", "HTTP": {"Incoming": normalization}})
+    remember(dc, "web", "npm", "/packages/@acme%2Fcli")
+    await lictor(dc, *apply, *routes)
+    assert {name: sorted(rows) for name, rows in (await stored(dc)).items()} == {
+        "files": ["allow /health", "allow /reports/.+"],
+        "npm": ["allow /health", "allow /packages/.+"],
+    }
+    assert "Nothing to do" in await lictor(dc, *apply, *routes)
+    assert "Nothing to do" in await lictor(dc, *apply)
+
+
+async def test_a_service_that_cannot_record_every_call_gets_a_plain_allow(dc: Datacenter) -> None:
+    meta = {"lictor-intentions": "record"}
+    ports = [{"Name": "sql", "Protocol": "tcp"}]
+    await dc.put("/v1/config", {"Kind": "service-defaults", "Name": "db", "Protocol": "tcp", "Meta": meta})
+    await dc.put("/v1/config", {"Kind": "service-defaults", "Name": "mixed", "Ports": ports, "Meta": meta})
+    server: Any = dc.nodes["server-1"]._server
+    server.mesh.calls.memory.add([RememberedPair("web", "db", "tcp", 1, time.time())], time.time())
+    remember(dc, "web", "mixed", "/status", "")
+    remember(dc, "web", "enforcing", "/earlier", "")
+    output = await lictor(dc, "intentions", "learn", "-apply", "-prune")
+    assert "all requests are allowed for web => enforcing, web => mixed" in output
+    assert await stored(dc) == {"db": [], "mixed": [], "enforcing": []}
+
+
+async def test_routes_that_miss_the_names_do_not_count(dc: Datacenter, tmp_path: Path) -> None:
+    remember(dc, "web", "git", "/health", *(f"/orgs/{name}/repos" for name in NAMES))
+    remember(dc, "web", "users", "/users/ann")
+    file = tmp_path / "users.json"
+    file.write_text(json.dumps({"swagger": "2.0", "basePath": "/public", "paths": {"/users/{name}": {"get": {}}}}))
+    words = "intentions", "learn", "-apply", "-route", "git=/health", "-openapi", f"users={file}"
+    assert "Skipped git, users, whose paths may have names" in await lictor(dc, *words, code=1)
+    assert await stored(dc) == {"*": []}
+    await lictor(dc, *words, "-literal")
+    assert (await stored(dc))["users"] == ["allow /users/ann"]
+
+
 async def test_what_is_allowed_beyond_the_calls_is_named(dc: Datacenter) -> None:
     for service in "git", "shop":
         entry = {"Kind": "service-defaults", "Name": service, "Meta": {"lictor-intentions": "record"}}
@@ -90,8 +155,12 @@ async def test_what_is_allowed_beyond_the_calls_is_named(dc: Datacenter) -> None
     folded = (ObservedRequest("GET", "", now, "/runners/{any}"),)
     server.mesh.calls.memory.add([RememberedPair("web", "git", "http", 1, now, requests=folded)], now)
     output = await lictor(dc, "intentions", "learn", "-route", "git=/runners/{id}", "-route", "git=/runners/token")
-    assert "all requests are allowed for edge => shop, job => shop, because some up to" in output
-    assert "all requests are allowed for web => shop, because their paths need more than 128" in output
+    assert "the intentions for shop stay as they are" in output
+    for caller in "edge", "job":
+        assert re.search(f"for {caller} => shop, its calls up to .* use -since", output)
+    assert "for web => shop, its paths do not fit into the record, or need more than 128" in output
+    rows = [line.split()[:3] for line in output.splitlines() if line.startswith(("web", "edge", "job"))]
+    assert rows == [["web", "git", "allow"], ["web", "unrecorded", "allow"]]
     assert "because a pattern includes them:\n  GET /runners/token\n" in output
 
 
@@ -100,7 +169,6 @@ async def test_a_pair_with_too_many_paths_does_not_get_the_whole_service(
     dc: Datacenter, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     apply = "intentions", "learn", "-apply", "-prune"
-    await dc.put("/v1/config", {"Kind": "service-defaults", "Name": "old", "Meta": {"lictor-intentions": "record"}})
     remember(dc, "web", "old", "")
     remember(dc, "edge", "git", *(f"/{name}" for name in NAMES))
     with monkeypatch.context() as patch:
@@ -108,7 +176,7 @@ async def test_a_pair_with_too_many_paths_does_not_get_the_whole_service(
         remember(dc, "web", "shop", "/cart")
     assert "Skipped git, because" in await lictor(dc, *apply, code=1)
     assert "Skipped git, because" in await lictor(dc, *apply, "-literal", code=1)
-    assert await stored(dc) == {"*": [], "old": [], "shop": ["allow /cart"]}, "calls from before recording differ"
+    assert await stored(dc) == {"*": [], "old": [], "shop": ["allow /cart"]}, "old records no paths"
     await lictor(dc, "intentions", "create", "edge", "git")
     await lictor(dc, *apply)
     assert set(await stored(dc)) == {"git", "old", "shop"}

@@ -86,7 +86,7 @@ async def test_each_request_is_evaluated_and_forwarded_unchanged(mesh: Mesh) -> 
     assert [seen.target for seen in app.seen] == ["/a", "/b?secret=1", "/x/../a", "/a%2Fb"]
     seen = counts(server)
     assert (seen.calls, seen.refusals, seen.audited) == (4, 0, 2)
-    assert requests(server) == {("GET", "/a"), ("GET", "/b"), ("", "")}, "no permission can cover /a%2Fb"
+    assert requests(server) == {("GET", "/a"), ("GET", "/b"), ("GET", "")}, "/a%2Fb has only a start"
     await server.push(mode=ENFORCE)
     assert [await get(client, target) for target in ("/a", "/b")] == [200, 403]
     assert (counts(server).audited, counts(server).refusals) == (2, 1)

@@ -130,4 +130,5 @@ def mistake(effects: Sequence[Mapping[str, Any]], cut: Iterable[Call], cut_if_en
 def _includes(row: Mapping[str, Any], call: Call) -> bool:
     if (row["Source"], row["Destination"]) not in (call.pair, ("*", call.service)):
         return False
-    return (row["Method"], row["Path"]) in (("", ""), (call.method, re.sub("/[0-9]+$", "/{n}", call.path)))
+    recorded = re.sub("/[0-9]+$", "/{n}", call.path).replace("a%2Fb", "{ambiguous}")
+    return (row["Method"], row["Path"]) in (("", ""), (call.method, recorded))

@@ -20,7 +20,7 @@ from node.observability.traffic.findings import ChangedEntries, Finding
 from node.observability.traffic.gateway_changes import gateways_of
 from node.observability.traffic.merge import seen_pair
 from node.observability.traffic.proposal import Proposal
-from node.observability.traffic.recent_calls import is_recent, requests_since
+from node.observability.traffic.recent_calls import is_recent, path_of, requests_since
 from node.observability.traffic.simulate import DEPENDS, Effect, Evidence, Gap, Pair, with_id
 from raftstate.acl import READ
 from raftstate.entries.kinds.api_gateway import API_GATEWAY
@@ -142,7 +142,7 @@ def _requests(seen: Pair, since: float) -> list[tuple[str, str, str]]:
     if not seen["Requests"]:
         return [("", "", seen["LastCall"])]
     rows = requests_since(seen, since)
-    return [(row["Method"], row.get("Pattern") or row["Path"], row["LastSeen"]) for row in rows]
+    return [(row["Method"], path_of(row), row["LastSeen"]) for row in rows]
 
 
 async def _of_pair(

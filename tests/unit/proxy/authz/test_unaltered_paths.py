@@ -6,7 +6,7 @@ from proxy.admission.seen_requests import keys_of
 from proxy.authz import Request
 from proxy.authz.intentions import compile_policy
 from raftstate.model.proxy.normalization import KEEP_UNCHANGED, RequestNormalization
-from raftstate.model.proxy.traffic import UNRECORDED
+from raftstate.model.proxy.request_table import key_of_start
 from raftstate.model.rows.intention import HTTPMatch, Intention, Permission
 from raftstate.model.rows.jwt import JwtRequirement, ProviderRef
 from raftstate.model.values.identity import Identity
@@ -76,5 +76,5 @@ def test_an_overriding_method_counts_too() -> None:
 
 def test_the_record_and_an_authorizer_get_only_normalized_paths() -> None:
     assert keys_of(request_for("/a//b")) == [("GET", "/a/b")]
-    assert keys_of(request_for("/caf%E9")) == [UNRECORDED]
+    assert keys_of(request_for("/caf%E9")) == [key_of_start("GET", "/{ambiguous}")]
     assert request_for("//admin/%E9").strict_ambiguity
