@@ -74,7 +74,10 @@ class AppHttp2Connection(Http2Connection):
         """Send a request to the app, or queue it until a connection has room or learns its stream limit."""
         connection_expected = self._connecting or (self.now < self._connect_after and len(self._app_connections) > 0)
         for app in self._app_connections:
-            if app.accepts_requests:
+            if app.has_many_resets:
+                app.going_away = True
+                self._unflushed.add(app)
+            elif app.accepts_requests:
                 if self._send(exchange, app):
                     return
                 self._unflushed.add(app)  # its stream ids are used up

@@ -18,17 +18,42 @@ RESETS_PER_S: Final = 100.0
 """The rate at which resets are forgiven. The stream limit lets a client cancel as many that are a second old."""
 RESETS_UNCHECKED: Final = 64
 """With a full set of open streams, this many resets stay below any Lictor proxy's limit."""
+NGHTTP2_RESETS_MAX: Final = 900.0
+NGHTTP2_RESETS_PER_S: Final = 30.0
+"""nghttp2, and so Node.js, accepts 1,000 resets of any kind, and 33 more in each second. The rest is a margin."""
 
 
-def risks_disconnection(resets: int, open_streams: int, opened: int) -> bool:
-    """Whether a server might take a connection for a flood if it gets one more stream, and all are then cancelled.
+class SentResets:
+    """Counts the streams that this side resets on one connection, as servers count them."""
 
-    ``resets``: how many of the ``opened`` streams were reset before their response.
-    """
-    if resets < RESETS_UNCHECKED:
-        return False
-    at_worst = resets + open_streams + 1
-    return at_worst > RESETS_MAX and at_worst * 2 > opened
+    def __init__(self) -> None:
+        self._opened = 0
+        self._unanswered = 0
+        """How many of the streams that were ``_opened`` were reset before their response."""
+        self._recent = 0.0
+        """The resets that nghttp2 had not forgiven by ``_last_at``."""
+        self._last_at = 0.0
+
+    def stream_opened(self) -> None:
+        """Count a request."""
+        self._opened += 1
+
+    def record(self, now: float, *, is_answered: bool) -> None:
+        """Count a reset."""
+        forgiven = (now - self._last_at) * NGHTTP2_RESETS_PER_S
+        self._recent = max(0.0, self._recent - forgiven) + 1.0
+        self._last_at = now
+        if not is_answered:
+            self._unanswered += 1
+
+    def risks_disconnection(self, open_streams: int) -> bool:
+        """Whether a server might take this for a flood if it gets one more stream, and all are cancelled."""
+        if self._recent + open_streams + 1 > NGHTTP2_RESETS_MAX:
+            return True
+        if self._unanswered < RESETS_UNCHECKED:
+            return False
+        at_worst = self._unanswered + open_streams + 1
+        return at_worst > RESETS_MAX and at_worst * 2 > self._opened
 
 
 class FloodGuard:

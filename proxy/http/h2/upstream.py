@@ -22,7 +22,7 @@ from proxy.http.h2.events import (
 )
 from proxy.http.h2.exchange import ExchangeOwner, StreamExchange, Upstream
 from proxy.http.h2.fields import FieldList
-from proxy.http.h2.flood_guard import risks_disconnection
+from proxy.http.h2.flood_guard import SentResets
 from proxy.http.options import HEAD_BYTES_MAX
 from proxy.mux.core import set_calls
 from proxy.net.channel import NO_PEER, Channel
@@ -79,9 +79,7 @@ class Http2UpstreamConnection(Upstream):
         self.failure = ""
         """The error that ended the connection, if one did."""
         self._end_reported = False
-        self._opened = 0
-        self._early_resets = 0
-        """How many of the streams that were ``_opened`` this side has reset before their response."""
+        self._resets = SentResets()
         self._stream_refused = False
         """The server refused a stream, so no new stream is opened until an existing one ends."""
         self._windows_grew = False
@@ -137,7 +135,7 @@ class Http2UpstreamConnection(Upstream):
     @property
     def has_many_resets(self) -> bool:
         """Whether further requests need another connection, so that their cancellation cannot end this one."""
-        return risks_disconnection(self._early_resets, len(self.exchanges), self._opened)
+        return self._resets.risks_disconnection(len(self.exchanges))
 
     # Upstream
 
@@ -169,7 +167,7 @@ class Http2UpstreamConnection(Upstream):
             return False
         exchange.server, exchange.server_stream_id = self, stream_id
         self.exchanges[stream_id] = exchange
-        self._opened += 1
+        self._resets.stream_opened()
         set_calls(self.endpoint.channel, len(self.exchanges))
         if self.endpoint.send_fields(stream_id, exchange.request_fields(), end=exchange.no_body):
             return True
@@ -189,8 +187,7 @@ class Http2UpstreamConnection(Upstream):
         self.endpoint.stream_ended(stream_id)
         if code is not None:
             self.endpoint.reset(stream_id, code)
-            if not exchange.status:
-                self._early_resets += 1
+            self._resets.record(monotonic(), is_answered=exchange.status != 0)
         if not self.exchanges:
             self.idle_since = exchange.owner.now
 

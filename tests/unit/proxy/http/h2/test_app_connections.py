@@ -237,3 +237,33 @@ async def test_a_grpc_stream_fails_if_it_times_out_but_not_if_it_is_cancelled(is
         await eventually(lambda: bool(s.counters.requests))
         assert s.counters.requests == {("POST", 200, "cut" if is_cancelled else "timeout"): 1}
         assert list(s.counters.failures.by_reason) == ([] if is_cancelled else ["stream-timeout"])
+
+
+@in_virtual_time
+async def test_no_app_connection_gets_as_many_resets_as_nghttp2_punishes() -> None:
+    """It closes a connection after 1,000 resets, also of streams that it has answered."""
+
+    async def open_answered(count: int) -> list[int]:
+        known = {id(app): len(app.of(h2.events.RequestReceived)) for app in s.apps}
+        streams = [s.request() for _ in range(count)]
+        await s.step()
+        for app in s.apps:
+            for request in app.of(h2.events.RequestReceived)[known.get(id(app), 0) :]:
+                app.conn.send_headers(request.stream_id, [(":status", "200")])
+        await s.step()
+        return streams
+
+    async with setting() as s:
+        (watched,) = await open_answered(1)
+        for _ in range(22):
+            for stream_id in await open_answered(50):
+                s.client.conn.reset_stream(stream_id)
+        await s.step()
+        resets = [len(app.of(h2.events.StreamReset)) for app in s.apps]
+        assert (len(resets), sum(resets), max(resets) < 1000) == (2, 1100, True)
+        s.apps[0].conn.send_data(1, b"last", end_stream=True)
+        await s.step()
+        assert [(event.stream_id, event.data) for event in s.client.of(h2.events.DataReceived)] == [
+            (watched, b"last")
+        ]
+        assert s.apps[0].ended, "the old connection ends with its last stream"
