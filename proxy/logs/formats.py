@@ -22,14 +22,27 @@ def quoted(text: str) -> str:
 
 
 def escape_unprintable(text: str) -> str:
-    """Return text with unprintable characters escaped."""
-    return "".join(char if char.isprintable() else char.encode("unicode_escape").decode() for char in text)
+    """Return text with unprintable characters escaped. It imports no codec, which would need a file descriptor."""
+    return "".join(char if char.isprintable() else repr(char)[1:-1] for char in text)
 
 
 def _trace_of(record: logging.LogRecord) -> str:
     if not record.exc_info or record.exc_info[1] is None:
         return ""
-    return "".join(traceback.format_exception(record.exc_info[1]))[-4000:]
+    try:
+        lines = traceback.format_exception(record.exc_info[1])
+    except OSError, ImportError:  # it imports modules, which needs a file descriptor
+        lines = _errors_without_frames(record.exc_info[1])
+    return "".join(lines)[-4000:]
+
+
+def _errors_without_frames(error: BaseException | None) -> list[str]:
+    """Return a line for an error and for each of its causes, the first cause first."""
+    errors: list[BaseException] = []
+    while error is not None and error not in errors:
+        errors.append(error)
+        error = error.__cause__ or error.__context__
+    return [f"{type(item).__name__}: {item}\n" for item in reversed(errors)]
 
 
 class _Labeled(logging.Formatter):
