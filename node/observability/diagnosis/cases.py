@@ -54,6 +54,7 @@ class Case(StrEnum):
     SILENT = "silent"
     LOCAL_SILENT = "local-silent"
     OLD_RELEASE = "old-release"
+    DIALED = "dialed"
     OTHER_PORT = "other-port"
 
     # Which intention denies the calls
@@ -137,9 +138,9 @@ class Remedy(NamedTuple):
     remote_name: str | None = None
     place: str | None = None
     id: str | None = None
-    dialed: int | None = None
+    dialed: str | None = None
     registered: int | None = None
-    """An instance, the port that its sidecar dials, and the one that it has registered."""
+    """An instance, the address that its sidecar dials, and the port that it has registered."""
 
     def values(self) -> dict[str, object]:
         """Return the values that are set, by placeholder."""

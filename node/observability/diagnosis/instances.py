@@ -21,6 +21,7 @@ from raftstate.model.rows.catalog import (
     InstanceHealth,
     ServiceInstance,
 )
+from raftstate.model.values.address import LOOPBACK
 from raftstate.model.values.pods import READY_CHECK, object_of
 from raftstate.model.wire import Wire
 
@@ -93,8 +94,10 @@ class InstanceStatus(Wire, frozen=True):
     """The flags with which its sidecar puts the app in a network namespace."""
     linked_gateways: tuple[str, ...] = ()
     """With ``lacks_gateway``: the terminating gateways whose entries list its service."""
-    differing_ports: tuple[int, ...] = ()
-    """The port that its sidecar connects to and its registered port, if they differ."""
+    dialed: tuple[str, int] | None = None
+    """The address and the port at which its sidecar connects to it."""
+    port: int = 0
+    """Its registered port."""
     is_shared: bool = False
     """Whether its sidecar last ran in a shared proxy."""
     kubernetes_object: tuple[str, ...] = ()
@@ -143,7 +146,6 @@ def instance_status(
         check for check in critical if check.check_id.startswith((NODE_MAINTENANCE, SERVICE_MAINTENANCE))
     ]
     failing = next((check for check in critical if check.check_id != SERF_HEALTH), None)
-    dialed = next((row.service.proxy.local_service_port for row in sidecars if row.service.proxy is not None), 0)
     sidecar_check = _failed_sidecar_check(sidecars)
     token_check = _failed_check(sidecars, TOKEN_CHECK_SUFFIX)
     lacks_sidecar = needs_proxy and not external and not sidecars
@@ -166,10 +168,19 @@ def instance_status(
         uses_envoy=uses_envoy(service, sidecars),
         is_shared=any(facts.is_shared for facts in _facts(sidecars)),
         namespace_flags=namespace_flags(sidecars),
-        differing_ports=(dialed, service.port) if dialed and service.port not in (0, dialed) else (),
+        dialed=_dialed_by(sidecars),
+        port=service.port,
         kubernetes_object=object_of(service.meta),
         unready_reason=next((_output(check) for check in critical if check.check_id.startswith(READY_CHECK)), ""),
     )
+
+
+def _dialed_by(sidecars: Sequence[InstanceHealth]) -> tuple[str, int] | None:
+    for row in sidecars:
+        proxy = row.service.proxy
+        if proxy is not None and proxy.local_service_port:
+            return proxy.local_service_address or LOOPBACK, proxy.local_service_port
+    return None
 
 
 def proxied_id(row: InstanceHealth) -> str:

@@ -7,6 +7,7 @@ from node.observability.diagnosis.evidence import Decision, Evidence
 from node.observability.diagnosis.instances import InstanceStatus
 from raftstate.model.proxy.traffic import PeerCause, RefusalKind
 from raftstate.model.rows.intention import peer_reference
+from raftstate.model.values.address import host_port
 from raftstate.model.values.clusters import describe_cluster, peer_of, split_qualified_name
 from raftstate.model.values.identity import Identity
 
@@ -19,12 +20,14 @@ def location_of(evidence: Evidence, service: str) -> Remedy | None:
     return Remedy(Case.ENVOY) if evidence.traffic.uses_envoy(service) else None
 
 
-def other_port(instances: Iterable[InstanceStatus]) -> Remedy | None:
-    """Return the remedy for the first instance whose sidecar does not use its registered port."""
+def where_to_listen(instances: Iterable[InstanceStatus]) -> Remedy | None:
+    """Return the remedy that names where a sidecar dials its app. An unusual port is the likeliest mistake."""
+    by_case: dict[Case, Remedy] = {}
     for item in instances:
-        if ports := item.differing_ports:
-            return Remedy(Case.OTHER_PORT, id=item.id, dialed=ports[0], registered=ports[1])
-    return None
+        if item.dialed is not None:
+            case = Case.DIALED if item.port in (0, item.dialed[1]) else Case.OTHER_PORT
+            by_case.setdefault(case, Remedy(case, id=item.id, dialed=host_port(*item.dialed), registered=item.port))
+    return by_case.get(Case.OTHER_PORT) or by_case.get(Case.DIALED)
 
 
 def how_to_allow(source: str, destination: str, decision: Decision | None, port: str = "") -> Remedy:

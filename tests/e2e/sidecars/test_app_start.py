@@ -104,7 +104,7 @@ def test_a_new_cluster_waits_for_the_app(tmp_path: Path, kind: str) -> None:
         def failures() -> list[str]:
             return [check["Output"] for check in api.get("/v1/health/state/critical").json()]
 
-        waiting = [f"waiting for the application to listen on port {app_port}"]
+        waiting = [f"waiting for the application to listen on port {app_port} of 127.0.0.1 (LocalServiceAddress)"]
         wait_until(lambda: failures() == waiting, explain=failures)
         go.touch()
         wait_until(lambda: api.get("/v1/health/connect/web", {"passing": "1"}).json(), explain=failures)

@@ -37,12 +37,15 @@ RAISE_LIMIT = {
     Case.UNKNOWN: "if the limit is too low, raise it",
 }
 START_APP = (
-    "start the application, and check that it listens on the registered port and that no firewall blocks that port: "
-    "lictor catalog instances {service!q}"
+    "start the application, and check that it listens on the registered port, at its sidecar's LocalServiceAddress "
+    "(by default 127.0.0.1), and that no firewall blocks that port: lictor catalog instances {service!q}"
 )
-OTHER_PORT = {
-    Case.OTHER_PORT: "the sidecar of {id} connects to port {dialed} (LocalServicePort), not to the registered port "
-    "{registered}: start the application on port {dialed}, or correct LocalServicePort in its registration"
+WHERE_TO_LISTEN = {
+    Case.DIALED: "start the application, and check that it listens on the registered port and that no firewall "
+    "blocks that port. The sidecar of {id} connects to {dialed}; for another address, set LocalServiceAddress in its "
+    "registration: lictor catalog instances {service!q}",
+    Case.OTHER_PORT: "the sidecar of {id} connects to {dialed}, not to the registered port {registered}: start the "
+    "application there, or correct LocalServiceAddress and LocalServicePort in the sidecar's registration",
 }
 EXTERNAL_TLS = "if it expects TLS, set its CAFile and SNI; otherwise " + EGRESS_REMEDY
 ALLOW_CASES = {
@@ -220,7 +223,7 @@ _APP_FAILS = [
     (CALLS, [TIMEOUT, STREAM_CUT, AUTH_UNAVAILABLE, AUTHZ_UNAVAILABLE, CIRCUIT_BREAKER]),
 ]
 APP_NOT_LISTENING = Code(
-    "app-not-listening", "errors", STOPPED, _ERRORS, START_APP, _ELSEWHERE | OTHER_PORT,
+    "app-not-listening", "errors", STOPPED, _ERRORS, START_APP, _ELSEWHERE | WHERE_TO_LISTEN,
     explained_by=[*_BY_OUTAGE, (SERVICE, [APP_HUNG])],
 )
 CONNECTIONS_RETRIED = Code(

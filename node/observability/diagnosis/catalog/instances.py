@@ -132,7 +132,7 @@ CHECK_FAILING = Code(
 APP_STARTING = Code(
     "app-starting", "warning", WARNING,
     "{instance} gets no calls yet: {output}",
-    "wait for it to start; if it has, check that it listens on the address and port that it is registered with",
+    "wait for it to start; if it has, make it listen there, or correct its sidecar's registration",
 )
 POD_NOT_READY = Code(
     "pod-not-ready", "unhealthy", STOPPED,

@@ -5,10 +5,10 @@ from node.observability.diagnosis.catalog import NODE, PROXY, SERVICE
 from node.observability.diagnosis.catalog.calls import (
     ALLOW_CASES,
     EXTERNAL_TLS,
-    OTHER_PORT,
     RAISE_LIMIT,
     START_APP,
     START_PROXY,
+    WHERE_TO_LISTEN,
 )
 from node.observability.diagnosis.catalog.cluster import CLOCK_SKEW
 from node.observability.diagnosis.catalog.configuration import CHECK_LINK, NOT_LINKED
@@ -234,7 +234,7 @@ PROBE_TIMEOUT = Code(
 )
 PROBE_APP_DOWN = Code(
     "probe-app-down", "app", STOPPED, "the application {instance} is not accepting connections: {error}", START_APP,
-    OTHER_PORT,
+    WHERE_TO_LISTEN,
 )
 PROBE_APP_INVALID = Code(
     "probe-invalid-response", "app", STOPPED,

@@ -54,7 +54,10 @@ async def test_it_waits_from_its_registration_until_the_app_listens(tmp_path: Pa
     port = app.getsockname()[1]
     async with new_cluster(tmp_path) as node, stream(node, port):
         (check,) = await node.get("/v1/health/state/critical")
-        assert (check["Type"], check["Output"]) == ("alias", f"waiting for the application to listen on port {port}")
+        assert (check["Type"], check["Output"]) == (
+            "alias",
+            f"waiting for the application to listen on port {port} of 127.0.0.1 (LocalServiceAddress)",
+        )
         await node.put("/v1/agent/service/register", {"Name": "api", "Tags": ["changed"]})
         assert waits(node)
         app.listen()

@@ -116,8 +116,9 @@ def test_the_remedy_for_errors_shows_calls_that_exist() -> None:
         (GRPC_ERROR, "check the application's log, and watch its calls: lictor tap api"),
         (
             CONNECT_FAILED,
-            "start the application, and check that it listens on the registered port and that no firewall blocks "
-            "that port: lictor catalog instances api",
+            "start the application, and check that it listens on the registered port, at its sidecar's "
+            "LocalServiceAddress (by default 127.0.0.1), and that no firewall blocks that port: lictor catalog "
+            "instances api",
         ),
     ):
         pair = meshes.pair("web", "api", 10.0, 5.0, errors=5.0) | {

@@ -163,7 +163,8 @@ def test_a_local_service_port_that_differs_is_named(dialed: int) -> None:
     diagnosis = diagnose(meshes.traffic([pair]), [app("api", port=9002), row])
     callee = replace(diagnosis.evidence.statuses_of("api")[0], probe=ProbeResult("app-down", "Connection refused"))
     for remedy in (diagnosis.problems[0].remedy, explain(diagnose(), "web", "api", callees=(callee,)).remedy):
-        assert ("port 9020 (LocalServicePort), not to the registered port 9002" in remedy) == (dialed == 9020)
+        assert ("not to the registered port 9002" in remedy) == (dialed == 9020)
+        assert (f"127.0.0.1:{dialed}" in remedy, "LocalServiceAddress" in remedy) == (True, True)
 
 
 def test_a_refused_address_may_be_wrong() -> None:
