@@ -608,12 +608,12 @@ groups:
         expr: 'lictor_finding{code="app-not-listening", severity="problem"}'
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "<share> of the <which> are failing<last_error>", action: "lictor status shows the details; start the application, and check that it listens on the registered port and that no firewall blocks that port: lictor catalog instances {{ $labels.service }}"}
+        annotations: {summary: "<share> of the <which> are failing<last_error>", action: "lictor status shows the details; start the application, and check that it listens on the registered port, at its sidecar's LocalServiceAddress (by default 127.0.0.1), and that no firewall blocks that port: lictor catalog instances {{ $labels.service }}"}
       - alert: LictorFindingConnectionsRetried
         expr: 'lictor_finding{code="connections-retried", severity="problem"}'
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "an instance of {{ $labels.service }} is starting or down, so calls are retried on the others: <error>", action: "lictor status shows the details; unless it is starting, start the application, and check that it listens on the registered port and that no firewall blocks that port: lictor catalog instances {{ $labels.service }}"}
+        annotations: {summary: "an instance of {{ $labels.service }} is starting or down, so calls are retried on the others: <error>", action: "lictor status shows the details; unless it is starting, start the application, and check that it listens on the registered port, at its sidecar's LocalServiceAddress (by default 127.0.0.1), and that no firewall blocks that port: lictor catalog instances {{ $labels.service }}"}
       - alert: LictorFindingExternalCallsFailing
         expr: 'lictor_finding{code="external-calls-failing", severity="problem"}'
         for: 1m

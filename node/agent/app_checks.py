@@ -3,6 +3,7 @@
 It appears once the app has listened, and tests the address that the sidecar dials. If that is in the agent's network
 namespace, the agent probes it, also after the sidecar has exited. Otherwise only a connected built-in sidecar can.
 While nobody can probe, the check keeps its last result. Once the app listens, its command's failure is cleared.
+It ends with the sidecar's registration, unless the sidecar has only deregistered itself at its exit.
 
 The check is no part of the instance's registration. It is saved in a file of its own.
 """
@@ -43,6 +44,7 @@ from raftstate.model.values.address import LOOPBACK, host_port, is_loopback
 
 log = logging.getLogger("lictor.agent.checks")
 
+REFUSED = "connection refused. The sidecar dials its LocalServiceAddress and LocalServicePort"
 LOOK_ELSEWHERE_S = 15.0
 """How often to look whether an app that is down serves elsewhere. That costs more than a probe."""
 
@@ -53,6 +55,8 @@ class _Watch:
 
     target: AppTarget
     sidecar: ConnectedSidecar | None = None
+    sidecar_id: str = ""
+    """See `SavedAppCheck.sidecar_id`."""
     saved: SavedAppCheck | None = None
     """None while there is no check."""
     task: asyncio.Task[None] | None = None
@@ -63,8 +67,14 @@ class AppChecks:
     """Adds, runs and removes the check of each instance, as its registration and its sidecar change."""
 
     def __init__(
-        self, local: LocalState, streams: SidecarStreams, store: AgentStore, registrations: Registrations
+        self,
+        local: LocalState,
+        streams: SidecarStreams,
+        store: AgentStore,
+        registrations: Registrations,
+        node_address: str,
     ) -> None:
+        self._node_address = node_address
         self._local = local
         self._streams = streams
         self._store = store
@@ -74,6 +84,8 @@ class AppChecks:
         """By instance."""
         self._check_services: dict[str, str] = {}
         """Each check's service, which cannot be looked up once the check is removed."""
+        self._instances: dict[str, str] = {}
+        """Each sidecar's instance, likewise."""
         self._due: set[str] = set()
         self._context = copy_context()
         """The agent's own, so that no write is attributed to the request that has caused an update."""
@@ -84,9 +96,10 @@ class AppChecks:
         self._context = copy_context()
         self._is_running = True
         self._check_services = {id: check.row.service_id for id, check in self._local.checks.items()}
+        self._instances = {saved.sidecar_id: saved.instance for saved in saved_checks if saved.sidecar_id}
         self._local.listen(self._changed)
         for saved in saved_checks:
-            watch = _Watch(saved.target, saved=saved)
+            watch = _Watch(saved.target, sidecar_id=saved.sidecar_id, saved=saved)
             self._watches[saved.instance] = watch
             if self._is_wanted(saved.instance):
                 self._publish(saved.instance, watch, is_listening=saved.is_listening and not has_rebooted)
@@ -104,6 +117,14 @@ class AppChecks:
         if (watch := self._watches.get(instance)) is not None:
             watch.wake.set()
 
+    def outlast(self, sidecar_id: str) -> None:
+        """Keep the check of a sidecar that is about to deregister itself, because it may start again."""
+        instance = self._instances.get(sidecar_id, "")
+        watch = self._watches.get(instance)
+        if watch is not None and watch.sidecar_id == sidecar_id and sidecar_id in self._local.services:
+            watch.sidecar_id = ""
+            self._publish_again(instance, watch)
+
     def _changed(self, item: Item) -> None:
         kind, service_id = item
         if kind == "check":
@@ -114,7 +135,11 @@ class AppChecks:
                 self._check_services[check_id] = service_id
         service = self._local.services.get(service_id)
         proxy = service.row.proxy if service is not None else None
-        self._schedule_update(proxy.destination_service_id if proxy is not None else service_id)
+        if proxy is not None:
+            self._instances[service_id] = proxy.destination_service_id
+            self._schedule_update(proxy.destination_service_id)
+        else:
+            self._schedule_update(self._instances.pop(service_id, service_id))
 
     def _schedule_update(self, instance: str) -> None:
         """A registration makes several changes, and the states between them do not count."""
@@ -144,10 +169,12 @@ class AppChecks:
             return
         if watch.task is not None:
             watch.task.cancel()
+        if sidecar is not None and sidecar is not watch.sidecar:
+            watch.sidecar_id = sidecar.id
+            self._instances[sidecar.id] = instance
         watch.target = target
         watch.sidecar = sidecar
-        if watch.saved is not None and watch.saved.target != target:
-            self._publish(instance, watch, is_listening=watch.saved.is_listening)
+        self._publish_again(instance, watch)
         watch.task = self._tasks.start_job(AgentJob.HEALTH_CHECK, partial(self._run, instance, watch))
 
     def _is_wanted(self, instance: str) -> bool:
@@ -172,6 +199,8 @@ class AppChecks:
         if sidecar is not None:
             return _dialed_by(sidecar, app)
         if watch is None or (watch.saved is None and not self._has_failed(instance)):
+            return None
+        if watch.sidecar_id and watch.sidecar_id not in self._local.services:
             return None
         return _without_sidecar(watch.target, app)
 
@@ -234,10 +263,16 @@ class AppChecks:
             await self._registrations.deregister_check(command_check_id(instance), Owner.AGENT)
 
     async def _report_down(self, instance: str, watch: _Watch) -> None:
-        if await _serves_elsewhere(watch.target):
+        if await _serves_elsewhere(watch, self._node_address):
             self._remove_check(instance, watch)  # another program had listened
         elif watch.saved is not None:
             self._publish(instance, watch, is_listening=False)
+
+    def _publish_again(self, instance: str, watch: _Watch) -> None:
+        """Update a check whose target or sidecar has changed, and keep its result."""
+        saved = watch.saved
+        if saved is not None and (saved.target, saved.sidecar_id) != (watch.target, watch.sidecar_id):
+            self._publish(instance, watch, is_listening=saved.is_listening)
 
     def _publish(self, instance: str, watch: _Watch, *, is_listening: bool) -> None:
         """Add or update the check, and save it."""
@@ -255,22 +290,26 @@ class AppChecks:
         check = self._local.put_check(definition, standalone=True, owner=Owner.AGENT)
         check.pending_since = None
         status = PASSING if is_listening else CRITICAL
-        output = f"TCP connect {', '.join(addresses)}: {'Success' if is_listening else 'connection refused'}"
+        output = f"TCP connect {', '.join(addresses)}: {'Success' if is_listening else REFUSED}"
         if self._local.set_result(definition.check_id, status, output, asyncio.get_running_loop().time()):
             log.info("check %s is now %s", definition.check_id, status)
-        saved = SavedAppCheck(instance, target, is_listening)
+        saved = SavedAppCheck(instance, target, is_listening, watch.sidecar_id)
         if saved != watch.saved:
             watch.saved = saved
             self._store.save_soon(instance, saved)
 
 
-async def _serves_elsewhere(target: AppTarget) -> bool:
-    """Whether the app takes calls without its sidecar: over UDP, or at its registered address instead of loopback."""
+async def _serves_elsewhere(watch: _Watch, node_address: str) -> bool:
+    """Whether the app takes calls without its sidecar: over UDP, or at the catalog's address instead of loopback."""
+    target = watch.target
     if not target.is_local:
         return False
-    if has_udp_server(target.ports):
+    dialed = LOOPBACK if target.address == "localhost" else target.address
+    if has_udp_server((dialed, target.registered_address, node_address), target.ports):
         return True
     address = target.registered_address
+    if watch.sidecar is None:
+        address = address or node_address
     if not address or address == target.address or not is_loopback(target.address):
         return False
     return bool(await accepts_connections([(address, port) for port in target.registered_ports]))

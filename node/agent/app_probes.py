@@ -12,8 +12,7 @@ from pathlib import Path
 
 import msgspec
 
-from node.agent.upstream_probes import proc_address
-from proxy.net.proc import TCP_LISTEN, TCP_TABLES, proc_rows, process_ids, process_state
+from proxy.net.proc import TCP_LISTEN, TCP_TABLES, proc_address, proc_rows, process_ids, process_state
 from raftstate.model.proxy.sidecar import ProbeResult
 from raftstate.model.values.address import LOOPBACK, host_port
 

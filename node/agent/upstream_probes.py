@@ -10,7 +10,6 @@ A firewall that restricts these ports by user must allow the agent's.
 import asyncio
 import errno
 import functools
-import ipaddress
 import itertools
 import os
 import select
@@ -19,9 +18,9 @@ import struct
 import sys
 from collections.abc import Sequence
 
-from proxy.net.proc import TCP_LISTEN, TCP_TABLES, proc_rows
+from proxy.net.proc import TCP_LISTEN, TCP_TABLES, proc_address, proc_rows
 from raftstate.model.proxy.sidecar import ProbeResult, SidecarUpstream
-from raftstate.model.values.address import LOOPBACK, host_port, is_ip
+from raftstate.model.values.address import LOOPBACK, host_port
 
 TIMEOUT_S = 1.5
 """Long enough for one retransmission of the SYN."""
@@ -61,14 +60,6 @@ def _dial_address(spec: SidecarUpstream) -> str:
 
 def _key(spec: SidecarUpstream) -> str:
     return proc_address(spec.bind_address or LOOPBACK, spec.bind_port)
-
-
-def proc_address(host: str, port: int) -> str:
-    """Return an address as ``/proc/net/tcp`` prints it; empty if the host is not an IP address."""
-    if not is_ip(host):
-        return ""
-    words = struct.iter_unpack("=I", ipaddress.ip_address(host).packed)
-    return "".join(f"{word:08X}" for (word,) in words) + f":{port:04X}"
 
 
 def _listening() -> set[str]:

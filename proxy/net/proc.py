@@ -1,9 +1,13 @@
 """Reads ``/proc``. Names of processes, paths and interfaces are any bytes, so text is decoded as file names are."""
 
+import ipaddress
 import os
+import struct
 from collections.abc import Collection, Iterator
 from contextlib import suppress
 from pathlib import Path
+
+from raftstate.model.values.address import is_ip
 
 BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 TCP_TABLES = ("/proc/net/tcp", "/proc/net/tcp6")
@@ -25,11 +29,20 @@ def proc_rows(path: str | Path, *, has_header: bool = False) -> Iterator[list[st
         yield from (os.fsdecode(line).split() for line in lines)
 
 
-def has_udp_server(ports: Collection[int]) -> bool:
-    """Whether a UDP socket without a peer is bound to any of these ports."""
-    suffixes = tuple(f":{port:04X}" for port in ports)
+def proc_address(host: str, port: int) -> str:
+    """Return an address as ``/proc/net/tcp`` prints it; empty if the host is not an IP address."""
+    if not is_ip(host):
+        return ""
+    words = struct.iter_unpack("=I", ipaddress.ip_address(host).packed)
+    return "".join(f"{word:08X}" for (word,) in words) + f":{port:04X}"
+
+
+def has_udp_server(hosts: Collection[str], ports: Collection[int]) -> bool:
+    """Whether a UDP socket without a peer has one of these ports, at a wildcard or at one of these IP addresses."""
+    spellings = ("0.0.0.0", "::", *hosts, *(f"::ffff:{host}" for host in hosts))
+    addresses = {proc_address(host, port) for host in spellings for port in ports}
     rows = (row for table in _UDP_TABLES for row in proc_rows(table, has_header=True))
-    return any(local.endswith(suffixes) and peer.endswith(":0000") for _, local, peer, *_ in rows)
+    return any(local in addresses and peer.endswith(":0000") for _, local, peer, *_ in rows)
 
 
 def process_ids() -> list[int]:

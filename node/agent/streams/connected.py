@@ -16,11 +16,9 @@ from raftstate.model.proxy.observations import ProxyObservations
 from raftstate.model.proxy.permissive import PlaintextReport
 from raftstate.model.proxy.request_limits import Demand
 from raftstate.model.proxy.request_tests import MirrorCounts
+from raftstate.model.proxy.sidecar_headers import ENVOY_PID
 from raftstate.model.proxy.traffic import EjectedInstance
 from raftstate.model.rows.intention import ENFORCE
-
-ENVOY_PID = "of Envoy"
-"""A placeholder for an Envoy's unknown process ID. Messages then read "pid of Envoy"."""
 
 
 class AppAccess(Enum):

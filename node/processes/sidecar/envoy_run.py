@@ -30,6 +30,7 @@ from proxy.logs.console import print_status
 from proxy.logs.serving_output import serving_output
 from proxy.net.light_aiohttp import aiohttp
 from raftstate.model.proxy.draining import ENVOY_LISTENER_DRAIN_S
+from raftstate.model.proxy.sidecar_headers import ENVOY_PID
 from raftstate.model.rows.catalog import ENVOY_DRAIN_REASON
 from raftstate.model.values.address import LOOPBACK, host_port
 from raftstate.user_errors import UserFacingError
@@ -255,9 +256,9 @@ class EnvoyRun:
     def _deregister(self) -> None:
         sidecar_id = self.plan.registration["ID"]
         try:
-            self._api_with_short_timeout().agent.deregister_service(sidecar_id)
+            self._api_with_short_timeout().agent.deregister_service(sidecar_id, holder=ENVOY_PID)
         except UserFacingError as error:
-            if not (isinstance(error, Rejected) and error.status == 404):
+            if not (isinstance(error, Rejected) and error.status in (404, 409)):
                 print_status(
                     f"cannot deregister the sidecar {sidecar_id}, which stays registered as critical: {error}"
                 )

@@ -166,11 +166,12 @@ async def register(ctx: Context, request: web.Request) -> web.StreamResponse:
 async def deregister(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Deregister a service, its checks and its sidecar.
 
-    With ``?holder=PID`` (Lictor extension), the request fails if another process has taken over the sidecar.
+    With ``?holder=PID`` (Lictor extension), a sidecar says that it exits. That fails if another has taken over.
     """
     service_id = path_part(request, "id", "service ID")
     if owner := request.query.get("holder", ""):
         ctx.agent.streams.require_no_other_owner(service_id, owner)
+        ctx.agent.app_checks.outlast(service_id)
     await ctx.agent.registrations.deregister_service(service_id)
     return empty()
 

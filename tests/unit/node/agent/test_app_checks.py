@@ -119,7 +119,7 @@ async def test_it_follows_the_app_also_after_the_sidecar_has_left(tmp_path: Path
             app.stop()
             await expect(node, "critical")
             await poll(lambda: node.get("/v1/health/connect/api?passing"), lambda rows: not rows)
-        await node.put("/v1/agent/service/deregister/api-sidecar-proxy")
+        await node.put("/v1/agent/service/deregister/api-sidecar-proxy?holder=1")
         app.start()
         await expect(node, "passing")
         app.stop()
@@ -133,7 +133,7 @@ async def test_it_exists_only_once_the_app_has_listened_beside_a_sidecar(tmp_pat
             await more(probes)
             assert not has_check(node)
         app.start()
-        await eventually(lambda: not node.agent._app_checks._watches)
+        await eventually(lambda: not node.agent.app_checks._watches)
         assert not has_check(node)
 
 
@@ -216,7 +216,7 @@ async def test_a_registration_that_is_written_back_changes_nothing(tmp_path: Pat
 @pytest.mark.parametrize(
     "options",
     [{"capabilities": ENVOY, "network": None}, {"network": None}],
-    ids=["an Envoy in another network", "a proxy of the previous release"],
+    ids=["an Envoy in another network", "a proxy that names no network"],
 )
 async def test_it_ends_if_nobody_can_probe_where_the_sidecar_dials(tmp_path: Path, app: App, options) -> None:
     async with registered(tmp_path, app.port) as node:
@@ -224,7 +224,7 @@ async def test_it_ends_if_nobody_can_probe_where_the_sidecar_dials(tmp_path: Pat
             await expect(node, "passing")
         async with sidecar(node, app.port, **options):
             await expect(node, None)
-            assert not node.agent._app_checks._watches
+            assert not node.agent.app_checks._watches
 
 
 @pytest.mark.parametrize("options", [{"network": "another"}, {"network": ""}, {"namespace": "-transparent"}])
@@ -347,3 +347,66 @@ async def test_a_result_from_before_a_reboot_does_not_count(
         assert node.agent.local.checks[CHECK].row.status == "critical"
         app.start()
         await expect(node, "passing")
+
+
+@pytest.mark.parametrize("is_running", [True, False])
+@pytest.mark.parametrize("has_restarted", [True, False])
+async def test_it_ends_when_someone_deregisters_the_sidecar(
+    tmp_path: Path, app: App, is_running, has_restarted
+) -> None:
+    if has_restarted:
+        async with registered(tmp_path, app.port) as node, sidecar(node, app.port):
+            await expect(node, "passing")
+    async with registered(tmp_path, app.port) as node, AsyncExitStack() as stack:
+        if is_running or not has_restarted:
+            await stack.enter_async_context(sidecar(node, app.port))
+        await expect(node, "passing")
+        if not is_running:
+            await stack.aclose()
+        await node.put("/v1/agent/service/deregister/api-sidecar-proxy")
+        await stack.aclose()
+        async with node.http.put(f"{node.url}/v1/agent/service/deregister/api-sidecar-proxy?holder=1") as response:
+            assert response.status == 404, "its exit comes too late to keep the check"
+        await expect(node, None)
+
+
+async def test_it_outlasts_the_exit_of_a_sidecar_and_then_the_agent(tmp_path: Path, app: App) -> None:
+    async with registered(tmp_path, app.port) as node:
+        async with sidecar(node, app.port):
+            await expect(node, "passing")
+        await node.put("/v1/agent/service/deregister/api-sidecar-proxy?holder=1")
+    app.stop()
+    async with serving(tmp_path) as node:
+        await expect(node, "critical")
+
+
+async def test_without_a_sidecar_the_app_may_listen_at_the_nodes_address(
+    tmp_path: Path, app: App, probes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(app_checks, "LOOK_ELSEWHERE_S", 0.0)
+    with socket.create_server(("127.0.0.2", app.port)):
+        async with registered(tmp_path, app.port) as node:
+            monkeypatch.setattr(node.agent.app_checks, "_node_address", "127.0.0.2")
+            async with sidecar(node, app.port):
+                await expect(node, "passing")
+                app.stop()
+                await expect(node, "critical")
+                await more(probes)
+                output = node.agent.local.checks[CHECK].row.output
+                assert (f"127.0.0.1:{app.port}" in output, "LocalServiceAddress" in output) == (True, True)
+            await expect(node, None)
+
+
+@pytest.mark.parametrize(
+    ("bound", "status"), [("0.0.0.0", None), ("127.0.0.2", None), ("127.0.0.3", None), ("127.0.0.53", "critical")]
+)
+async def test_a_udp_socket_counts_only_at_an_address_of_the_app(
+    tmp_path: Path, app: App, bound: str, status, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with socket.socket(type=socket.SOCK_DGRAM) as server:
+        server.bind((bound, app.port))
+        async with registered(tmp_path, app.port, Address="127.0.0.2") as node, sidecar(node, app.port):
+            monkeypatch.setattr(node.agent.app_checks, "_node_address", "127.0.0.3")
+            await expect(node, "passing")
+            app.stop()
+            await expect(node, status)
