@@ -218,7 +218,7 @@ groups:
         expr: 'lictor_finding{code="revocations-need-upgrade", severity="problem"}'
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "<reader> may lack the newest revocations of <publisher>, because they exceed <limit>. Those identities can then still call there", action: "lictor status shows the details; upgrade both clusters, and run in each: lictor upgrade -finalize"}
+        annotations: {summary: "<reader> may lack the newest revocations of <publisher>, because they exceed <limit>. Those identities can then still call there", action: "lictor status shows the details; upgrade the servers of <reader>"}
       - alert: LictorFindingLeakedRootTrusted
         expr: 'lictor_finding{code="leaked-root-trusted", severity="problem"}'
         for: 1m

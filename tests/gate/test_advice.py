@@ -20,7 +20,6 @@ IN_OTHER_FILES = {
     Advice("ca_schedules.LEAKED_ROOT_TRUSTED", "ca rotate"): "tests/e2e/trust/test_leaked_root.py",
     Advice("ca_schedules.LEAKED_NODE_CA_TRUSTED", "tls ca status"): "tests/e2e/trust/test_leaked_node_ca.py",
     Advice("cluster._SHRINK", "identity restore"): "tests/e2e/datacenters/test_linked_revocations.py",
-    Advice("cluster.REVOCATIONS_NEED_UPGRADE", "upgrade"): "tests/e2e/datacenters/test_linked_revocations.py",
     Advice("load._CALLERS", "operator callers"): "tests/e2e/servers/test_request_limits.py",
     Advice("cluster.MIGRATION_OUT_OF_SYNC", "migrate run"): "tests/e2e/consul/test_migration_failures.py",
     Advice("cluster.MIGRATION_PAUSED", "migrate finish"): "tests/e2e/consul/test_migration_failures.py",
