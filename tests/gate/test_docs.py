@@ -106,11 +106,7 @@ def _problem(line: str) -> str | None:
     return next((f"{name} has no flag -{flag}" for flag in typed if flag not in known), None)
 
 
-@pytest.mark.parametrize(
-    "page",
-    [page for page in PAGES if page.name != "commands.md"],  # made of the declarations
-    ids=lambda page: str(page.relative_to(ROOT)),
-)
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_commands_and_flags_exist(page: Path) -> None:
     problems = {line: problem for line in _commands(page.read_text()) if (problem := _problem(line)) is not None}
     assert problems == {}

@@ -13,6 +13,7 @@ from cli.reference.pages import DOCS, PAGES
 from cli.terminal import agent_flags
 from cli.terminal.flags import parse, usage
 from node.config.consul.keys import KEYS
+from node.observability.diagnosis.reference import all_codes
 
 COMMANDS = {name: command for word in TOP_LEVEL_COMMANDS for name, command in load(word).items()}
 
@@ -22,14 +23,14 @@ def test_the_pages_match_the_declarations(name: str) -> None:
     assert (DOCS / name).read_text() == PAGES[name](), "write them anew: python -m cli.reference"
 
 
-def test_the_reference_names_each_flag_under_its_command_and_describes_it_somewhere() -> None:
-    page = PAGES["commands.md"]().replace("\\", "")
-    sections = dict(re.findall(r"^#+ lictor (.*)\n((?:(?!#).*\n)*)", page, re.MULTILINE))
-    for name, command in COMMANDS.items():
-        for flag in command.flags:
-            assert flag.help.replace("\\", "") in page
-            assert flag.group or re.search(rf"`-{flag.name}[ `]", sections[name]), (name, flag.name)
-    assert page.count("print the API response as JSON") == 1
+def test_the_reference_has_one_line_for_each_command() -> None:
+    lines = re.findall(r"^- `([a-z][^`]*)`: (.+)\.$", PAGES["commands.md"]().replace("\\", ""), re.MULTILINE)
+    assert lines == [(name, command.summary) for name, command in COMMANDS.items()]
+
+
+def test_the_reference_has_one_row_for_each_finding() -> None:
+    rows = re.findall(r"^\| `([^`]+)` \| (\w+) \|", PAGES["findings.md"](), re.MULTILINE)
+    assert rows == [(code.id, code.severity.label) for code in all_codes()]
 
 
 def test_no_flag_is_described_only_by_a_configuration_key() -> None:
@@ -56,7 +57,8 @@ def test_man_pages_and_completion_are_generated_for_packages(tmp_path: Path) -> 
 def test_the_help_shows_every_flag_and_a_valid_example(name: str) -> None:
     command = COMMANDS[name]
     text = usage(command, name)
-    assert all(f"  -{flag.name}" in text for flag in command.flags)
+    for flag in command.flags:
+        assert re.search(rf"^  -{flag.name} .*{re.escape(flag.help)}", text, re.MULTILINE), flag.name
     if any(not flag.group for flag in command.flags) or command.arguments:
         assert command.example, "an example is missing"
     words = shlex.split(command.example)
