@@ -25,6 +25,7 @@ from proxy.router.subrequest import KeepClientCert, SubrequestFailed, Subrequest
 from raftstate.model.proxy.external_authz import ExternalAuthz
 from raftstate.model.proxy.normalization import KEEP_ADVICE
 from raftstate.model.proxy.sidecar import SidecarSelf
+from raftstate.model.proxy.traffic import RefusalKind
 
 RouterLookup = Callable[[str], Router | None]
 _FORWARDED_PROTO = b"x-forwarded-proto"
@@ -91,7 +92,7 @@ class ExternalAuthzFilter(AuthServiceFilter):
         if request.strict_ambiguity:
             advice = f": to allow it, {KEEP_ADVICE}" if request.has_escaped_slash else ""
             text = f"{request.strict_ambiguity}, which external authorization rejects{advice}"
-            return LocalReply(400, BAD_REQUEST, text)
+            return LocalReply(400, BAD_REQUEST, text).of_kind(RefusalKind.AMBIGUOUS_PATH.value)
         exchange.target = request.forward_target.encode("latin-1")
         return None
 

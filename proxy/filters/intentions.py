@@ -16,6 +16,7 @@ from proxy.http.pipeline import Filter, Pause
 from proxy.matching.method_override import OVERRIDE_NAMES
 from proxy.message.local_reply import BAD_REQUEST, INTENTION_DENIED, LocalReply
 from raftstate.model.proxy.normalization import RequestNormalization
+from raftstate.model.proxy.traffic import RefusalKind
 
 
 class IntentionsFilter(Filter):
@@ -40,7 +41,7 @@ class IntentionsFilter(Filter):
             if decision.jwt_reply is not None:
                 return decision.jwt_reply.marked_as_denial(self._service)
             if decision.ambiguous:
-                return LocalReply(400, BAD_REQUEST, request.rejection)
+                return LocalReply(400, BAD_REQUEST, request.rejection).of_kind(RefusalKind.AMBIGUOUS_PATH.value)
             return self._denial(exchange)
         if decision.permissions:
             exchange.keep_trailers = False

@@ -20,6 +20,7 @@ from raftstate.model.proxy.normalization import (
     RequestNormalization,
     setting,
 )
+from raftstate.model.proxy.traffic import RefusalKind
 
 _SLASH: Final = re.compile(rb"%2[Ff]")
 _BACKSLASH: Final = re.compile(rb"%5[Cc]")
@@ -29,7 +30,7 @@ _ESCAPED_SLASH: Final = LocalReply(
     BAD_REQUEST,
     f"path has an escaped slash or backslash, which {setting('PathWithEscapedSlashesAction')} rejects: "
     f"to allow it, set that to {KEEP_UNCHANGED}",
-)
+).of_kind(RefusalKind.AMBIGUOUS_PATH.value)
 _UNDERSCORE: Final = LocalReply(
     400, BAD_REQUEST, f"a header name has an underscore, which {setting('HeadersWithUnderscoresAction')} rejects"
 )

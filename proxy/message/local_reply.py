@@ -128,6 +128,12 @@ class LocalReply:
         """Return the same reply with another message."""
         return LocalReply(self.status, self.reason, message, self.headers, self.body)
 
+    def of_kind(self, refusal_kind: str) -> LocalReply:
+        """Return the same reply with a `refusal_kind`."""
+        reply = self.with_message(self.message)
+        reply.refusal_kind = refusal_kind
+        return reply
+
     def marked_for_envoy(self) -> LocalReply:
         """Return the reply with `APP_DOWN_HEADER`, if it says that the local application has failed."""
         if self.reason not in APP_FAILURES:

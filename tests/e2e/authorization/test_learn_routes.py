@@ -116,6 +116,21 @@ async def test_an_odd_path_needs_a_route_and_opens_no_service(dc: Datacenter) ->
     assert "Nothing to do" in await lictor(dc, *apply)
 
 
+async def test_simulate_judges_an_odd_path_by_its_start(dc: Datacenter, tmp_path: Path) -> None:
+    record(dc, "web", "files", "/reports/public/" + "x" * 600, "/reports/a%2Fb")
+    permissions = [
+        {"Action": "deny", "HTTP": {"PathPrefix": "/reports/private/"}},
+        {"Action": "allow", "HTTP": {"PathPrefix": "/reports/"}},
+    ]
+    file = tmp_path / "plan.json"
+    file.write_text(
+        json.dumps({"Intentions": [{"Source": "web", "Destination": "files", "Permissions": permissions}]})
+    )
+    output = await lictor(dc, "intentions", "simulate", "-detailed-exitcode", str(file), code=2)
+    (row,) = (line for line in output.splitlines() if line.startswith(("cut", "depends")))
+    assert re.fullmatch("cut .* /reports/{ambiguous} .* KEEP_UNCHANGED", row)
+
+
 async def test_a_service_that_cannot_record_every_call_gets_a_plain_allow(dc: Datacenter) -> None:
     meta = {"lictor-intentions": "record"}
     ports = [{"Name": "sql", "Protocol": "tcp"}]

@@ -393,6 +393,7 @@ NOT_HTTP = Code(
     "not-http", "protocol", STOPPED,
     "{calls} are not valid HTTP{declared}" + _EVIDENCE,
     'if {service} does not speak HTTP, set Protocol = "tcp" in a service-defaults entry for it',
+    {Case.AMBIGUOUS_PATH: ALLOW_CASES[Case.AMBIGUOUS_PATH]},
     explained_by=[*_BY_OUTAGE, (CALLS, [UNEXPECTED_TLS, PROTOCOL_CHANGED]), (CALLS, [])],
 )
 NOT_FORWARDABLE = Code(

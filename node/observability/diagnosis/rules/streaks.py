@@ -332,6 +332,8 @@ def _explain(evidence: Evidence, streak: FailureStreak) -> Explained:
         case = Case.BAD_REQUEST if streak.status == 400 else Case.USUAL
         return codes.APP_REJECTS, {"case": case, "origin": origin, "before": before}
     if is_malformed and streak.direction != INGRESS:
+        if streak.refusal_kind == RefusalKind.AMBIGUOUS_PATH:
+            return codes.NOT_HTTP, {"declared": ", because their paths are ambiguous", "case": Case.AMBIGUOUS_PATH}
         code = codes.UNEXPECTED_TLS if reason == local_reply.UNEXPECTED_TLS.code else codes.NOT_HTTP
         return code, {"declared": _declared_in(evidence, destination)}
     if is_malformed and destination:

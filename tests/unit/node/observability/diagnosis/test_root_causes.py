@@ -155,6 +155,13 @@ def test_what_fails_now_outranks_past_failures() -> None:
     assert explain(diagnosis, "web", "api").code == "not-http"
 
 
+def test_an_ambiguous_path_is_no_reason_to_change_the_protocol() -> None:
+    proxy = caller("web", "api", Reason="bad-request", Origin="malformed", Status=400, RefusalKind="ambiguous-path")
+    (problem,) = diagnose(meshes.traffic([meshes.pair("web", "api", 0.0)], [proxy])).problems
+    assert "KEEP_UNCHANGED" in problem.remedy
+    assert "tcp" not in problem.remedy
+
+
 @pytest.mark.parametrize("dialed", [9020, 9002])
 def test_a_local_service_port_that_differs_is_named(dialed: int) -> None:
     row = sidecar("api")
