@@ -115,7 +115,7 @@ def learn(args: Args) -> None:
     if applies:
         desired = DesiredState([*rows, *egress.rows], {INTENTION})
         _apply(args, api, plan(desired, [*learned.stored, *egress.stored], prune=prunes))
-    if applies and learned.skipped:
+    if learned.skipped and (applies or kind):  # a file without the service must not pass for complete
         raise CliError(" ".join(_reasons_to_skip(with_names, set(learned.too_wide))))
 
 

@@ -16,8 +16,10 @@ from tests.support.promises import PATIENCE_S, wait_until
 pytestmark = pytest.mark.slow
 
 AUDIT = {"Kind": "proxy-defaults", "Name": "global", "Meta": {"lictor-intentions": "audit"}}
-SEEN = [("web", "GET", "/a"), ("web", "POST", "/b%20c"), ("cart", "GET", "/a"), ("cart", "GET", "/@scope%2fname")]
-UNSEEN = [("web", "GET", "/b%20c"), ("web", "POST", "/a"), ("web", "GET", "/")]
+SEEN = [("web", "GET", "/a"), ("web", "POST", "/b%20c"), ("cart", "GET", "/a"), ("cart", "GET", "/npm/@a%2fb")]
+UNSEEN = [("web", "GET", "/b%20c"), ("web", "POST", "/a"), ("web", "GET", "/"), ("cart", "GET", "/b")]
+KEEP = {"RequestNormalization": {"PathWithEscapedSlashesAction": "KEEP_UNCHANGED"}}
+ROUTE = "-route", "api=/npm/{name...}"
 
 
 class Shop(QuietHandler):
@@ -109,13 +111,17 @@ def test_only_observed_calls_are_allowed(lictor: Mesh) -> None:
         wait_until(lambda: {key: pair["Audited"] for key, pair in pairs().items()} == wanted)
 
         file = lictor.directory / "learnt.hcl"
-        file.write_text(typed("learn", "-format", "hcl").stdout)
+        incomplete = typed("learn", "-format", "hcl", may_fail=True)
+        assert (incomplete.returncode, '"api"' in incomplete.stdout) == (1, False)
+        api.put("/v1/config", {"Kind": "mesh", "HTTP": {"Incoming": KEEP}})
+        stack.callback(api.write, "DELETE", "/v1/config/mesh/mesh")
+        file.write_text(typed("learn", "-format", "hcl", *ROUTE).stdout)
         effects = json.loads(typed("simulate", str(file), "-json").stdout)
         assert {(row["Source"], row["Destination"], row["Effect"]) for row in effects} == {
             (*pair, "allowed") for pair in wanted
         }
         assert "Applied." in lictor.lictor("apply", "-f", str(file), host=0, quiet=True).stdout
-        assert "Nothing to do" in typed("learn", "-apply").stdout
+        assert "Nothing to do" in typed("learn", "-apply", *ROUTE).stdout
         assert "No observed call" in typed("simulate", str(file)).stdout
 
         api.write("DELETE", "/v1/config/proxy-defaults/global")
