@@ -1,5 +1,6 @@
 """Reads the published results, and puts the generated parts into the documents."""
 
+import re
 import textwrap
 from collections.abc import Mapping
 from pathlib import Path
@@ -7,6 +8,7 @@ from pathlib import Path
 from benchmarks.catalog import CATALOG
 from benchmarks.pages import summary
 from benchmarks.pages.appendix import TABLES
+from benchmarks.pages.origins import Setup, origin_text, setup_text, usual_setup
 from benchmarks.pages.tables import markdown
 from benchmarks.support import results
 from benchmarks.support.results import Result
@@ -30,13 +32,14 @@ def read_results(root: Path) -> dict[str, Result]:
 
 def render(root: Path, published: Mapping[str, Result]) -> dict[Path, str]:
     """Return the content that each generated file should have. Raises MissingFigure."""
-    parts = {name: _section(name, result) for name, result in published.items()}
-    parts["comparisons"] = summary.wins_and_losses(published)
-    parts["summary"] = _bullets(summary.page_sentences(published))
+    texts = {page: (root / page).read_text("utf-8") for page in (PAGE, *OTHER_PAGES.values())}
+    usual = usual_setup(published.values())
+    parts = {name: _section(name, result, usual) for name, result in published.items()}
+    parts["comparisons"] = summary.wins_and_losses(published, section_anchors(texts[PAGE]))
+    parts["setup"] = _wrapped(setup_text(usual))
     parts["precision"] = _wrapped(summary.precision(published))
     headlines = summary.headlines(published)
     parts["figures"] = f"{summary.readme_table(headlines)}\n\n{_wrapped(summary.origins(headlines))}"
-    texts = {page: (root / page).read_text("utf-8") for page in (PAGE, *OTHER_PAGES.values())}
     for name, content in parts.items():
         page = OTHER_PAGES.get(name, PAGE)
         texts[page] = placed(texts[page], name, content)
@@ -62,26 +65,23 @@ def placed(document: str, name: str, content: str) -> str:
     return f"{before}{begins}\n\n{content}\n\n{ends}{rest.partition(ends)[2]}"
 
 
-def _section(name: str, result: Result) -> str:
+def section_anchors(document: str) -> dict[str, str]:
+    """Return the anchor of the heading above each generated part, by the part's name."""
+    anchors = {}
+    anchor = ""
+    for title, part in re.findall(r"^#+ (.+)$|^<!-- (\w+) begins -->$", document, re.MULTILINE):
+        if title:
+            anchor = re.sub(r"[^\w -]", "", title.lower()).replace(" ", "-")
+        else:
+            anchors[part] = anchor
+    return anchors
+
+
+def _section(name: str, result: Result, usual: Setup) -> str:
     commands = "\n".join(f"    {command}" for command in result.commands)
     tables = (markdown(table, result) for table in TABLES[name])
-    return "\n\n".join([commands, *tables, _wrapped(f"*{_origin(result)}*")])
+    return "\n\n".join([commands, *tables, _wrapped(f"*{origin_text(result, usual)}*")])
 
 
-def _origin(result: Result) -> str:
-    peers = ", ".join(f"{name} {version}" for name, version in result.peers.items())
-    sentences = [
-        f"Measured on release {result.release} ({result.date}, commit {result.commit}).",
-        f"Machine: {result.machine}; {result.python}.",
-        f"Peers: {peers}." if peers else "",
-        f"The machine was busy: other programs used {result.other_load:g} cores." if result.was_busy else "",
-    ]
-    return " ".join(filter(None, sentences))
-
-
-def _bullets(sentences: list[str]) -> str:
-    return "\n".join(_wrapped(f"- {sentence}", indent="  ") for sentence in sentences)
-
-
-def _wrapped(text: str, indent: str = "") -> str:
-    return textwrap.fill(text, LINE_CHARS, subsequent_indent=indent, break_on_hyphens=False, break_long_words=False)
+def _wrapped(text: str) -> str:
+    return textwrap.fill(text, LINE_CHARS, break_on_hyphens=False, break_long_words=False)

@@ -1,8 +1,8 @@
-"""The sentences and charts that summarize the results. Their wording follows the figures."""
+"""The README's table, and the ranking and charts of the results. Their wording follows the figures."""
 
 import statistics
 from collections.abc import Mapping, Sequence
-from typing import NamedTuple, override
+from typing import NamedTuple
 
 from benchmarks.pages.chart import BLUE, GRAY, ORANGE, Bar, chart
 from benchmarks.pages.tables import MissingFigure, number, ratio_in
@@ -28,9 +28,7 @@ class Comparison(NamedTuple):
     floor: float = 1e-9
     """A smaller value counts as this, because a ratio of values near zero means nothing."""
     unit: str = ""
-    """If it is set, the summary gives the values in it, also beside a ratio."""
-    sentence: str = ""
-    """Describes it in the summary, if the label is not enough."""
+    """If it is set, the README gives the value in it, also beside a ratio."""
 
     def values(self, published: Results) -> tuple[float, float]:
         """Return Lictor's value and the peer's."""
@@ -63,15 +61,6 @@ class Comparison(NamedTuple):
         return str(self.ratio(published)) if self.measure else " against ".join(map(number, self.values(published)))
 
 
-_PACKETS = "If a network drops large packets, {ours} of 200 small calls fail with Lictor, and {theirs} with {peer}."
-_FIREWALL = "If a firewall forgets its connections, {ours} of 200 calls fail with Lictor, and {theirs} with {peer}."
-_SHARED = " Lictor's calls share a connection, so they stall together."
-_AS_LONG = " That is {ratio} times as long."
-_SIDECAR_START = "A sidecar starts in {ours}, and the built-in proxy of {peer} in {theirs}." + _AS_LONG
-_AGENT_START = "A development agent starts in {ours}, and that of {peer} in {theirs}." + _AS_LONG
-_REGISTRATIONS = "With 64 registrations in flight, the slowest 1% take {ratio} times as long as with {peer}."
-_ENTRY_WRITE = "Writing one configuration entry takes {ratio} times as much CPU as with {peer}."
-_SEPARATE = "20 separate sidecars take {ours} of memory, and the built-in proxies of {peer} take {theirs}."
 _MEMORY = "Memory (PSS) of the sidecars, MiB"
 
 HTTP = Comparison("CPU per HTTP request", "HAProxy", "http_proxy", "pair", "Lictor", "HAProxy", CPU)
@@ -101,36 +90,33 @@ PROXIES = [
     Comparison("Wrong pages if one of two instances is fast but wrong", "Envoy", "bad_instances", "wrong_page, %",
                "lictor", "envoy", floor=1, unit="%"),
     Comparison("Failed small calls if large packets are dropped", "Envoy", "stalls",
-               "large_packets: failed small calls of 200", "lictor", "envoy", floor=FEW_CALLS,
-               sentence=_PACKETS + _SHARED),
+               "large_packets: failed small calls of 200", "lictor", "envoy", floor=FEW_CALLS),
     Comparison("Failed large calls if large packets are dropped", "Envoy", "stalls",
                "large_packets: failed large calls of 5", "lictor", "envoy", floor=FEW_CALLS),
     Comparison("Failed calls if a firewall forgets connections", "Envoy", "stalls", "firewall: failed calls of 200",
-               "lictor", "envoy", floor=FEW_CALLS, sentence=_FIREWALL + _SHARED),
+               "lictor", "envoy", floor=FEW_CALLS),
     Comparison("Mesh gateways behind a forgetful firewall: failed calls", "Envoy", "stalls",
-               "firewall: failed calls of 200", "lictor-gateways", "envoy", floor=FEW_CALLS,
-               sentence=_FIREWALL.replace("Lictor", "Lictor's mesh gateways") + _SHARED),
+               "firewall: failed calls of 200", "lictor-gateways", "envoy", floor=FEW_CALLS),
     Comparison("Memory of 20 sidecars in one process", "Consul", "footprint", _MEMORY, "Lictor, -all", "Consul",
                unit="MiB"),
     Comparison("Memory of 20 separate sidecars", "Consul", "footprint", _MEMORY, "Lictor, separate", "Consul",
-               unit="MiB", sentence=_SEPARATE),
+               unit="MiB"),
     Comparison("Time to start a sidecar", "Consul", "starts", "Start of one sidecar, ms", "Lictor", "Consul",
-               "ms", unit="ms", sentence=_SIDECAR_START),
+               "ms", unit="ms"),
 ]
 SERVERS = [
     *SERVER_HEADLINES,
     WRITES._replace(label="99th percentile of writes", measure=P99),
     WRITES._replace(label="99th percentile of first requests", row="first:64", measure=P99),
-    WRITES._replace(label="99th percentile of registrations", row="register:64", measure=P99,
-                    sentence=_REGISTRATIONS),
+    WRITES._replace(label="99th percentile of registrations", row="register:64", measure=P99),
     Comparison("CPU to list 2,000 instances for 50 clients", "Consul", "large_requests", "wide", "Lictor CPU ms",
                "Consul CPU ms", unit="ms"),
     Comparison("Latency beside clients that list 2,000 instances", "Consul", "overload", "wide",
                "Lictor p99 ms, agents", "Consul p99 ms, agents", unit="ms"),
     Comparison("CPU to write one configuration entry", "Consul", "bulk", "resolver", "Lictor usual", "Consul usual",
-               CPU, sentence=_ENTRY_WRITE),
+               CPU),
     Comparison("Time to start an agent", "Consul", "starts", "Start of a `-dev` agent, ms", "Lictor", "Consul",
-               "ms", unit="ms", sentence=_AGENT_START),
+               "ms", unit="ms"),
 ]
 # fmt: on
 
@@ -143,71 +129,57 @@ def figure(result: Result, row: str, column: str) -> float:
         raise MissingFigure(f"its result has no figure for {column!r} in {row!r}") from None
 
 
-class Sentence(NamedTuple):
-    """A headline figure."""
+class Headline(NamedTuple):
+    """A row of the README's table."""
 
     title: str
-    text: str
+    measure: str
+    value: str
     result: Result
-    row: tuple[str, str] = ("", "")
-    """What it measures and its rounded value, for the README's table."""
-
-    @override
-    def __str__(self) -> str:
-        return f"**{self.title}.** {self.text}"
 
     @property
     def origin(self) -> str:
         machine = ", on a busy machine" if self.result.was_busy else ""
         return f"on release {self.result.release}{machine}"
 
-    def with_origin(self) -> str:
-        return f"{self} Measured {self.origin}."
 
-
-def origins(sentences: list[Sentence]) -> str:
+def origins(rows: list[Headline]) -> str:
     """Name the release of most figures once, and then the exceptions."""
-    usual = statistics.mode(sentence.origin for sentence in sentences)
-    exceptions = (sentence for sentence in sentences if sentence.origin != usual)
+    usual = statistics.mode(row.origin for row in rows)
+    exceptions = (row for row in rows if row.origin != usual)
     return " ".join([f"Measured {usual}.", *(f"*{one.title}* was measured {one.origin}." for one in exceptions)])
 
 
-def headlines(published: Results) -> list[Sentence]:
+def headlines(published: Results) -> list[Headline]:
     """Return three chosen figures, and the worst results of two benchmarks."""
     ranked = _ranked([*PROXIES, *SERVERS], published)
     worst = ranked[-1]
     next_worst = [one for one in ranked if one.benchmark != worst.benchmark][-1]
     return [
-        _proxy_cpu(published),
+        _headline("Proxies", HTTP._replace(label="CPU per HTTP request at full load, with mTLS"), published),
         _failover(published["failover"]),
-        _everyday(published),
-        _loss("A weak point", next_worst, published),
-        _loss("The worst result", worst, published),
+        _headline("Writes and reads", MIX._replace(label="CPU for a mix of everyday requests"), published),
+        _headline("A weak point", next_worst, published),
+        _headline("The worst result", worst, published),
     ]
 
 
-def readme_table(sentences: list[Sentence]) -> str:
+def readme_table(rows: list[Headline]) -> str:
     """Return the headlines as a table, without their intervals."""
-    rows = (f"| {one.title} | {' | '.join(one.row)} |" for one in sentences)
-    return "\n".join(["| | Measure | Result |", "|---|---|---|", *rows])
+    lines = (f"| {one.title} | {one.measure} | {one.value} |" for one in rows)
+    return "\n".join(["| | Measure | Result |", "|---|---|---|", *lines])
 
 
-def wins_and_losses(published: Results) -> str:
-    """Return a table of all comparisons, from Lictor's best result to its worst."""
-    rows = (_comparison_row(one, published) for one in _ranked([*PROXIES, *SERVERS], published))
-    return "\n".join(["| | Measure | Peer | Lictor against the peer | Release |", "|---|---|---|---|---|", *rows])
+def wins_and_losses(published: Results, anchors: Mapping[str, str]) -> str:
+    """Return a table of all comparisons, from Lictor's best result to its worst.
 
-
-def _comparison_row(one: Comparison, published: Results) -> str:
-    result = published[one.benchmark]
-    if one.measure:
-        ratio = one.ratio(published)
-        figures = f"{ratio.value:.2f} times {ratio.interval}"
-    else:
-        figures = " against ".join(one.amounts(published))
-    release = f"{result.release}, on a busy machine" if result.was_busy else result.release
-    cells = [_verdict(one.advantage(published)), one.label, _peer(result, one.peer), figures, release]
-    return f"| {' | '.join(cells)} |"
+    Each row links to its figures. ``anchors`` has the section of each benchmark.
+    """
+    rows = (
+        f"| {_verdict(one.advantage(published))} | [{one.label}](#{anchors[one.benchmark]}) | {one.peer} |"
+        for one in _ranked([*PROXIES, *SERVERS], published)
+    )
+    return "\n".join(["| | Measure | Peer |", "|---|---|---|", *rows])
 
 
 def _verdict(advantage: float) -> str:
@@ -218,78 +190,19 @@ def _verdict(advantage: float) -> str:
     return NO_DIFFERENCE
 
 
-def page_sentences(published: Results) -> list[str]:
-    """Return the headlines, and those on balancing and scale."""
-    *chosen, weak, worst = (sentence.with_origin() for sentence in headlines(published))
-    return [*chosen, _balancing(published["bad_instances"]).with_origin(), _scale(published["scale"]), weak, worst]
-
-
 def precision(published: Results) -> str:
     """Return how precise the headline rows are."""
     widest = max(one.ratio(published).error for one in HEADLINES)
     return f"The widest interval of these {len(HEADLINES)} rows is ±{widest:.1%}."
 
 
-def _proxy_cpu(published: Results) -> Sentence:
-    result = published[HTTP.benchmark]
-    text = (
-        f"Against two proxies of {_peer(result, HTTP.peer)} with mTLS and at full load, two sidecars "
-        f"{_cpu(HTTP.ratio(published))} for typical HTTP requests. "
-        f"For large requests, they {_cpu(LARGE_HTTP.ratio(published))}."
-    )
-    row = ("CPU per HTTP request at full load, with mTLS", _brief(HTTP, published))
-    return Sentence("Proxies", text, result, row)
-
-
-def _failover(result: Result) -> Sentence:
+def _failover(result: Result) -> Headline:
     pause_s = number(figure(result, "kill, s", "Lictor"))
-    text = f"When the leader is killed, writes resume after {pause_s} s."
-    return Sentence("Failover", text, result, ("Time without writes after the leader is killed", f"{pause_s} s"))
+    return Headline("Failover", "Time without writes after the leader is killed", f"{pause_s} s", result)
 
 
-def _everyday(published: Results) -> Sentence:
-    result = published[MIX.benchmark]
-    ratios = [MIX._replace(row=row).ratio(published) for row in result.figures if row != MIX.row]
-    text = (
-        f"Against {_peer(result, MIX.peer)}, an agent and its servers {_cpu(MIX.ratio(published))} for a mix of "
-        f"everyday requests. For the best kind of request, they {_cpu(min(ratios))}. "
-        f"For the worst, they {_cpu(max(ratios))}."
-    )
-    return Sentence("Writes and reads", text, result, ("CPU for a mix of everyday requests", _brief(MIX, published)))
-
-
-def _balancing(result: Result) -> Sentence:
-    ours, least, turns = (
-        number(figure(result, "one_slow, %", path)) for path in ("lictor", "least-request", "envoy")
-    )
-    text = (
-        f"If one of two instances is slow, {ours}% of the calls through sidecars are slow. With "
-        f"{_peer(result, 'Envoy')}, {least}% are slow with least request, and {turns}% with round robin."
-    )
-    return Sentence("Load balancing", text, result)
-
-
-def _scale(result: Result) -> str:
-    agents, cpu, change = (number(figure(result, row, "measured")) for row in ("agents", "idle CPU %", "change, s"))
-    more_agents, more_cpu = (number(figure(result, row, "predicted")) for row in ("agents", "idle CPU %"))
-    text = (
-        f"With {agents} simulated agents, the busiest server uses {cpu}% of a core while nothing changes. "
-        f"A change reaches all agents in {change} s."
-    )
-    prediction = f"The prediction for {more_agents} agents, which nobody has run, is {more_cpu}% of a core."
-    return f"{Sentence('Scale', text, result).with_origin()} {prediction}"
-
-
-def _loss(title: str, one: Comparison, published: Results) -> Sentence:
-    result = published[one.benchmark]
-    peer = _peer(result, one.peer)
-    ours, theirs = one.amounts(published)
-    text = one.sentence.format(ours=ours, theirs=theirs, peer=peer, ratio=one.text(published))
-    row = (one.label, _brief(one, published))
-    if text and one.advantage(published) != 1:
-        return Sentence(title, text, result, row)
-    base = f"where {peer} is 1" if one.measure else f"with {peer}"
-    return Sentence(title, f"{one.label}: {one.text(published)}, {base}.", result, row)
+def _headline(title: str, one: Comparison, published: Results) -> Headline:
+    return Headline(title, one.label, _brief(one, published), published[one.benchmark])
 
 
 def _brief(one: Comparison, published: Results) -> str:
@@ -303,12 +216,6 @@ def _brief(one: Comparison, published: Results) -> str:
         return f"about the same as {peer}"
     times = f"{number(float(f'{ratio.value:.2g}'))} times that of {peer}"
     return f"{ours}, which is {times}" if one.unit else times
-
-
-def _cpu(ratio: Ratio) -> str:
-    if ratio.is_clear:
-        return f"use {ratio.value:.2f} times the CPU {ratio.interval}"
-    return f"show {NO_DIFFERENCE} in CPU {ratio.interval}"
 
 
 def _peer(result: Result, name: str) -> str:

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from benchmarks.pages import documents, summary
 from benchmarks.pages.chart import BLUE, Bar, chart
+from benchmarks.pages.origins import origin_text, setup_text, usual_setup
 from benchmarks.pages.tables import Column, MissingFigure, Row, Table, markdown, number
 from benchmarks.support.results import Figures, Result
 from cli.compiled import ROOT
@@ -35,8 +36,8 @@ def ratio(column: str, value: float) -> dict[str, float]:
     return {column: value, f"{column}, lowest": value - 0.05, f"{column}, highest": value + 0.05}
 
 
-def headlines_with(name: str, figures: Figures) -> list[str]:
-    return [sentence.with_origin() for sentence in summary.headlines(published_with(name, figures))]
+def readme_rows(name: str, figures: Figures) -> list[str]:
+    return summary.readme_table(summary.headlines(published_with(name, figures))).splitlines()[2:]
 
 
 @pytest.mark.parametrize(
@@ -70,45 +71,38 @@ def test_numbers() -> None:
     assert list(map(number, values)) == ["0", "0.5", "23.8", "100", "13,838", "timeout"]
 
 
-def test_a_headline_states_the_mix_and_the_range() -> None:
-    values = {"mixed": 1.02, "read": 0.1, "lock": 9}
-    sentences = headlines_with(
-        "everyday", {row: ratio("Lictor/Consul CPU µs", value) for row, value in values.items()}
-    )
-    assert len(sentences) == 5
-    assert "no clear difference in CPU (0.97 to 1.07) for a mix" in sentences[2]
-    assert "best kind of request, they use 0.10 times" in sentences[2]
-    assert sentences[2].endswith("they use 9.00 times the CPU (8.95 to 9.05). Measured on release 1.0.0.")
-
-
-def test_the_mix_is_no_kind_of_request() -> None:
-    sentences = headlines_with("everyday", {"mixed": ratio("Lictor/Consul CPU µs", 9)})
-    assert sentences[2].count("9.00 times") == 1
+def test_a_headline_claims_no_unclear_difference() -> None:
+    rows = readme_rows("everyday", {"mixed": ratio("Lictor/Consul CPU µs", 1.02)})
+    assert len(rows) == 5
+    assert rows[2].startswith("| Writes and reads | CPU for a mix of everyday requests | about the same as Consul")
 
 
 def test_the_readme_rounds_the_worst_result() -> None:
-    published = published_with("tcp_proxy", {"bulk": ratio("lictor/envoy CPU µs", 903.4)})
-    last_row = summary.readme_table(summary.headlines(published)).splitlines()[-1]
-    assert last_row.startswith("| The worst result | CPU for a bulk transfer | 900 times that of Envoy")
+    rows = readme_rows("tcp_proxy", {"bulk": ratio("lictor/envoy CPU µs", 903.4)})
+    assert rows[-1].startswith("| The worst result | CPU for a bulk transfer | 900 times that of Envoy")
 
 
 @pytest.mark.parametrize(("failed", "is_ranked"), [(9, False), (200, True)])
 def test_a_few_failed_calls_against_none_are_no_headline(failed: int, is_ranked: bool) -> None:
-    sentences = headlines_with("stalls", {"large_packets: failed small calls of 200": {"lictor": failed, "envoy": 0}})
-    assert any("drops large packets" in sentence for sentence in sentences) == is_ranked
+    rows = readme_rows("stalls", {"large_packets: failed small calls of 200": {"lictor": failed, "envoy": 0}})
+    assert any("large packets are dropped" in row for row in rows) == is_ranked
 
 
 @pytest.mark.parametrize(("ours_ms", "shown"), [(900, "900 ms"), (2500, "2.5 s")])
 def test_the_ratio_of_a_start_comes_with_its_time(ours_ms: int, shown: str) -> None:
     values = {"Lictor ms": ours_ms} | ratio("Lictor/Consul ms", 50)
-    worst = summary.headlines(published_with("starts", {"Start of a `-dev` agent, ms": values}))[-1]
-    assert worst.row[1].startswith(f"{shown}, which is 50 times that of Consul")
-    assert f"starts in {shown}" in worst.text
+    rows = readme_rows("starts", {"Start of a `-dev` agent, ms": values})
+    assert f"| {shown}, which is 50 times that of Consul" in rows[-1]
 
 
-def test_the_summary_has_the_worst_result() -> None:
-    sentences = headlines_with("tcp_proxy", {"bulk": ratio("lictor/envoy CPU µs", 900)})
-    assert sentences[-1].startswith("**The worst result.** CPU for a bulk transfer: 900.00 (899.95 to 900.05)")
+def test_a_section_names_only_what_differs_from_the_usual_setup() -> None:
+    common = replace(result({}), peers={"Envoy": "1.0"})
+    odd = replace(common, machine="8 cores", python="PyPy", peers={"Envoy": "2.0", "Lictor": "0.9"})
+    usual = usual_setup([odd, common, common])
+    release = "Release 1.0.0 (2030-01-01, commit abc)."
+    assert setup_text(usual) == "Machine: 2 cores; CPython. Peers: Envoy 1.0."
+    assert origin_text(common, usual) == release
+    assert origin_text(odd, usual) == f"{release} Machine: 8 cores. PyPy. Peers: Envoy 2.0, Lictor 0.9."
 
 
 @pytest.mark.parametrize(
@@ -116,11 +110,11 @@ def test_the_summary_has_the_worst_result() -> None:
 )
 def test_the_table_ranks_wins_and_losses(value: float, place: int | None, verdict: str) -> None:
     published = published_with("tcp_proxy", {"bulk": ratio("lictor/envoy CPU µs", value)})
-    rows = summary.wins_and_losses(published).splitlines()[2:]
+    anchors = documents.section_anchors((ROOT / documents.PAGE).read_text("utf-8"))
+    rows = summary.wins_and_losses(published, anchors).splitlines()[2:]
     (row,) = (row for row in rows if "CPU for a bulk transfer" in row)
     assert len(rows) == len(summary.PROXIES) + len(summary.SERVERS)
-    assert row.startswith(f"| {verdict} | CPU for a bulk transfer | Envoy")
-    assert f"| {value:.2f} times (" in row
+    assert row == f"| {verdict} | [CPU for a bulk transfer](#data-plane-tcp) | Envoy |"
     assert place is None or rows[place] == row
 
 

@@ -60,7 +60,7 @@ def test_a_run_replaces_its_result_and_the_documents(checkout: Checkout) -> None
     assert result.commands == [f"python -m benchmarks.fake {fault}" for fault in FAULTS]
     readme, page, _ = checkout.files()
     assert "after the leader is killed | 7.25 s |" in readme
-    assert f"writes resume after 7.25 s. Measured on release {LICTOR_VERSION}." in " ".join(page.split())
+    assert f"*Release {LICTOR_VERSION} ({result.date}, commit abc)." in page
     assert "| partitioned | 7.25 |" in page
 
 
