@@ -6,6 +6,10 @@ While nobody can probe, the check keeps its last result. Once the app listens, i
 It ends with the sidecar's registration, unless the sidecar has only deregistered itself at its exit.
 
 The check is no part of the instance's registration. It is saved in a file of its own.
+
+The check is removed if the app refuses the sidecar but serves elsewhere: over UDP, on its registered address instead
+of loopback, or, without a running sidecar and an ``Address``, on its node's address. An app that is too busy to
+accept the probe keeps its result.
 """
 
 import asyncio

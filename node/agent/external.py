@@ -2,6 +2,9 @@
 
 Heartbeat responses tell the agent when its assignment has changed, and the agent then fetches it. A result is
 written as soon as the status changes. If only the output changes, it is written at most once a minute.
+
+Up to 32 agents share those checks. Servers run them only if no client agent can. ``DeregisterCriticalServiceAfter``
+counts from when the current agent first saw the service as critical.
 """
 
 import asyncio

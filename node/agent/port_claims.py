@@ -1,4 +1,10 @@
-"""Which sidecar owns a local port that several have registered: the one that registered it first. Pure."""
+"""Which sidecar owns a local port that several have registered: the one that registered it first. Pure.
+
+The agent accepts a second registration of a port, which ``lictor services add`` refuses. In a shared proxy, the
+second sidecar waits for the port. In its own process, it does not start if both use the port for an upstream, and the
+calling or the called services differ. If it is already running, it does not get that upstream, and its health check
+warns.
+"""
 
 from collections.abc import Iterator, Mapping
 

@@ -1,4 +1,8 @@
-"""Outlier detection: takes an instance out of load balancing for a while, because calls to it fail. Pure."""
+"""Outlier detection: takes an instance out of load balancing for a while, because calls to it fail. Pure.
+
+Ejections for 5xx responses end at once if most of the remaining instances return 5xx too. If all instances are
+ejected, the one whose ejection ends first is tried.
+"""
 
 import math
 from collections.abc import Callable

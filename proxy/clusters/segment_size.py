@@ -2,6 +2,9 @@
 
 A path that drops large packets silences a session, and would silence its replacement too. But small segments cost CPU
 in bulk transfers. So they are used only after silence, and are given up if the silent sessions respond after all.
+
+If a caller uses small TCP segments, a mesh gateway uses them for the next hop too, in case the path drops large
+packets. gVisor reports that every caller does. So on gVisor, a mesh gateway always uses segments of 1,220 bytes.
 """
 
 from collections.abc import Iterable

@@ -1,4 +1,7 @@
-"""Finds out whether a TCP upstream would accept a connection, before the app's handshake completes."""
+"""Finds out whether a TCP upstream would accept a connection, before the app's handshake completes.
+
+The check adds a round trip, which the server's app does not see.
+"""
 
 import asyncio
 import socket

@@ -1,4 +1,8 @@
-"""The kernel's TCP statistics, which show a path's rate and losses, and tell a congested path from a silent one."""
+"""The kernel's TCP statistics, which show a path's rate and losses, and tell a congested path from a silent one.
+
+Before Linux 5.4, the kernel reports lost packets only to the sender. A proxy that mostly receives data then opens no
+extra sessions on a lossy path.
+"""
 
 import struct
 import time

@@ -3,6 +3,8 @@
 If an address has no name or several, the SNI or ``Host`` decides. Without either, the sidecar resolves the
 ``Destination`` hostnames on that port itself, repeatedly for those whose addresses rotate. Such lookups only route a
 connection, and never name it in the counts.
+
+The sidecar waits 250 ms for an SNI or ``Host``, which delays a connection by IP address whose client sends nothing.
 """
 
 import re

@@ -1,4 +1,7 @@
-"""Counts the connections with which an app in transparent mode leaves the mesh, by host and port."""
+"""Counts the connections with which an app in transparent mode leaves the mesh, by host and port.
+
+A sidecar counts up to 256 destinations separately, and the rest together as ``(other destinations)``.
+"""
 
 import logging
 import time

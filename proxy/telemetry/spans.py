@@ -4,6 +4,11 @@ Span names omit paths, because callers control them.
 
 Sources: OpenTelemetry's semantic conventions 1.45 for HTTP spans and for gRPC (``rpc.system.name``, fully qualified
 method names, status names), and OTLP (hexadecimal IDs, 64-bit numbers as strings).
+
+A WebSocket's span ends at the 101 response. A CLIENT span is marked as an error if there is no response, if the
+status is 4xx or 5xx, or if the gRPC status is not ``OK``. A SERVER span does not count 4xx as an error. Of the gRPC
+statuses, it counts only ``UNKNOWN``, ``DEADLINE_EXCEEDED``, ``UNIMPLEMENTED``, ``INTERNAL``, ``UNAVAILABLE`` and
+``DATA_LOSS``.
 """
 
 import functools

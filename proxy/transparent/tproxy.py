@@ -3,6 +3,11 @@
 TPROXY delivers a packet to the sidecar's socket without changing it. Unlike a redirect, it needs neither NAT nor
 connection tracking, which the kernel would apply to every packet in the namespace. There are no rules for isolation,
 because the namespace has no other interface, and the app has no capability to add one.
+
+Without the kernel's ``nft_tproxy``, ``nft_socket``, ``nft_log`` and ``nfnetlink_log``, the sidecar accepts every
+connection first, and counts no dropped datagrams. It reaches the app only at loopback or a wildcard address.
+
+Also, a UDP socket that listens on a wildcard address receives what the application sends to that port of any host.
 """
 
 from collections.abc import Collection

@@ -1,4 +1,14 @@
-"""``lictor top SERVICE``: the calls to one service by subset, instance and route."""
+"""``lictor top SERVICE``: the calls to one service by subset, instance and route.
+
+An attempt counts under the service and subset that it went to, also after a failover. Its latency includes
+connecting, the network and the whole response. A client that gives up is an error. A call without an instance, or
+that a circuit breaker stops, is an error of the instance ``(none)``. A denial or a rate limit at the destination
+counts under ``4xx/s``, and a denied call to a subset under ``(denied)``.
+
+A route is the match of a ``service-router``, or else of a gateway's rule, such as ``GET /cart* [x-beta]``. Beyond 100
+instances or routes, the rest are summed as ``(others)``. Proxies report instances and routes only while someone
+watches the service, so the first result takes about four seconds.
+"""
 
 import time
 from collections.abc import Iterator

@@ -3,6 +3,11 @@
 A call fails at a target that lacks a port of its name, with two exceptions for the default port: it reaches a target
 that has never had ``Ports``, and a router's route reaches its destination's own default port. ``PORT.NAME.virtual``
 resolves only for a service's own ports, not for those of its targets.
+
+At an undeclared number on which an instance without ``Ports`` is registered, a call reaches the default port. A
+service without instances, whose calls are routed to other services, has the ports of those services. A service that
+is itself called ``grpc.api`` takes precedence over the port ``grpc`` of ``api``. At a terminating gateway, an
+external service's default port always has the service's protocol.
 """
 
 from collections.abc import Iterable, Mapping

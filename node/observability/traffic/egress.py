@@ -1,6 +1,10 @@
 """Compares the connections that leave the mesh with the entries that could route them through a gateway. Pure.
 
 A *row* is an item of ``Egress`` in ``/v1/mesh/traffic`` or ``/v1/mesh/seen``.
+
+Learning skips blocked connections, hosts that a ``Destination`` already covers, and ``.consul`` names other than a
+service's plain name. It also skips a service that has a resolver, router or splitter, or is called at a port that not
+all its instances registered.
 """
 
 import re

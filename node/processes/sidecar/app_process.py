@@ -1,4 +1,8 @@
-"""Detects the exit of an app that its sidecar did not start."""
+"""Detects the exit of an app that its sidecar did not start.
+
+If the sidecar cannot see the application's process, for example because another user runs it, the ports stay open for
+nearly the whole period.
+"""
 
 import asyncio
 from collections.abc import Callable, Collection

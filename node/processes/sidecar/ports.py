@@ -1,4 +1,10 @@
-"""Automatic port selection for a sidecar. The result must not depend on the order in which sidecars start."""
+"""Automatic port selection for a sidecar. The result must not depend on the order in which sidecars start.
+
+A restarted sidecar reuses its upstream ports. While it is stopped, the application may still call them, so the other
+sidecars of its agent, or of its local cluster, skip them when they choose a port. The ports are released when you
+deregister the instance, or when its job exits with 0. You can still assign such a port to another upstream
+explicitly. That sidecar then prints a warning.
+"""
 
 import errno
 import socket

@@ -1,4 +1,8 @@
-"""Whether a fault between two services has met a call, according to the counters of their sidecars."""
+"""Whether a fault between two services has met a call, according to the counters of their sidecars.
+
+With ``fail``, ``path`` or ``percent``, a request must have got the fault. Otherwise, an open connection counts as a
+call.
+"""
 
 import re
 from collections import Counter

@@ -1,4 +1,8 @@
-"""DNS resolution for one external endpoint. Hostnames that resolve to internal addresses are rejected (SSRF)."""
+"""DNS resolution for one external endpoint. Hostnames that resolve to internal addresses are rejected (SSRF).
+
+A hostname is also resolved again when none of its addresses connects. If DNS is down, the last addresses stay.
+NXDOMAIN removes them.
+"""
 
 import asyncio
 import errno

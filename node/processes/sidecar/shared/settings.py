@@ -1,4 +1,9 @@
-"""The shared proxy's resolved settings, and which sidecars they select."""
+"""The shared proxy's resolved settings, and which sidecars they select.
+
+``-all`` skips a sidecar that ``-exclude`` names, that registered itself, that last ran in a namespace of its own, or
+that has a token file ``instance/ID``, which ``lictor services add`` writes for a separate sidecar. A list of
+``-sidecar-for`` skips none of those.
+"""
 
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -1,4 +1,7 @@
-"""What a fault does to a call. Pure."""
+"""What a fault does to a call. Pure.
+
+A Redis transaction gets no errors, and ``BEGIN`` and ``ROLLBACK`` get no chosen ones.
+"""
 
 import re
 from collections.abc import Iterable

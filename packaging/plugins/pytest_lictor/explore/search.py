@@ -2,6 +2,9 @@
 
 The search is breadth first, and adds a fault only to a run that passed. It skips each set of calls that contains a
 failing set, so the failures that it finds are minimal.
+
+If several faults of a call result in the same calls, only the first is extended. A lost or cut reply of a write is
+extended separately, because the upstream has executed the write.
 """
 
 from collections import deque

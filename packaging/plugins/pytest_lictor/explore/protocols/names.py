@@ -1,6 +1,11 @@
 """Names requests by their statement, key or path. Pure.
 
 A name is one short line, without the characters that separate the parts of a fault's name.
+
+Values follow a statement or a command in brackets: ``SELECT a FROM t WHERE b = ? [7]``, ``HGET user:7 [name]``. A
+Redis transaction is named as in ``EXEC INCR n:*``, and a call in an unknown protocol is ``request``.
+
+Long statements and values end in a digest, such as ``~1a2b3c``.
 """
 
 import re
