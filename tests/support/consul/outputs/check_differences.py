@@ -180,7 +180,7 @@ DELIBERATE = (
     ),
     Deliberate(
         "An instance with a port, a sidecar and no check gets the check "
-        "[`App listening`](health-checks.md#instances-without-a-check).",
+        "[`App listening`](../concepts/service-discovery.md#instances-without-a-check).",
         "Otherwise a dead application would be passing.",
     ),
     Deliberate(
