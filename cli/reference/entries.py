@@ -18,7 +18,7 @@ examples.
 
 Besides these fields, every entry has `Kind` and `Name`, and may have `Meta`. An indented field belongs to the object
 above it. `[]` marks a list, and `.KEY` marks a map whose keys you choose. Where a field's type is only `object`, its
-task page shows the contents. See also the [size limits](entry-sizes.md), and
+task page shows the contents. See also the [size limits](http-api.md#configuration-entry-sizes), and
 [Consul's fields that Lictor rejects or ignores](consul-settings.md#configuration-entries).
 """
 _WRITE_PERMISSIONS: dict[Permission, str] = {
