@@ -101,7 +101,7 @@ def read_pem(path: str | Path, expected: str) -> bytes:
     except PermissionError as error:
         raise PkiError(
             f"{path} cannot be read: {error.strerror}. For a key that only root can read, see "
-            "docs/reference/units.md#keys-that-only-root-can-read"
+            "docs/reference/packages.md#keys-that-only-root-can-read"
         ) from None
     except OSError as error:
         raise PkiError(f"{path} cannot be read: {error.strerror}") from None
