@@ -13,9 +13,10 @@ from collections.abc import Callable, Iterable, Iterator
 from msgspec.structs import replace
 
 from node.agent.local import LocalService, LocalState
-from node.agent.proxy_config.cache.sidecars import SidecarCache
+from node.agent.proxy_config.cache.sidecars import Phase, SidecarCache
 from node.agent.proxy_config.feed import SidecarFeed
 from node.agent.streams.manager import SidecarStreams
+from node.agent.streams.proxy_ends import PROBE_TIMEOUT_S
 from node.backend.interface import Backend
 from node.backend.port_probe import Port, probe_port
 from node.backend.protocol.declarations import call_operator
@@ -35,7 +36,6 @@ BATCH_S = 0.005
 """How long a report waits for the other proxies to acknowledge the same change."""
 RECHECK_S = 1.0
 """How often a proxy that is behind or disconnected is looked at again."""
-PROBE_TIMEOUT_S = 0.5
 RETRY_S = 0.5
 _ENDING_UNNOTICED = frozenset((Reason.DISCONNECTED, Reason.SECOND_ENVOY, Reason.HOT_RESTART))
 """No event tells when these end."""
@@ -129,12 +129,19 @@ class AppliedReports:
             )
 
     async def _with_port_checked(self, row: AppliedProxy, taken_ports: set[tuple[str, int]]) -> AppliedProxy:
-        """A proxy that has lost its stream keeps serving, so only its port shows that it has stopped."""
+        """A proxy that has lost its stream keeps serving, so it counts until it is seen to have ended."""
+        file = self._cache.file_of(row.id)
+        phase = file.phase if file is not None else Phase.STARTED
         registered = self._local.services.get(row.id)
-        if registered is None or (registered.row.address, registered.row.port) in taken_ports:
+        if registered is None:  # the leader knows its port, and for how long it counts
+            may_serve = phase is Phase.STARTED or (phase is Phase.LEAVING and self._streams.is_shutting_down)
+            return replace(row, views={}, doubt=Reason.OTHER_PROXY) if may_serve else row
+        if phase is Phase.ENDED or (registered.row.address, registered.row.port) in taken_ports:
             return row
         address = registered.row.address or self._options.address
         if await probe_port(address, registered.row.port, PROBE_TIMEOUT_S) is Port.REFUSES:
+            if not self._streams.pid_of(row.id):
+                self._cache.set_phase(row.id, Phase.ENDED)
             return row
         last = next((item for item in self._reported if item.id == row.id and item.is_running), None)
         return replace(last or replace(row, views=None), is_running=True, problem=Reason.DISCONNECTED)

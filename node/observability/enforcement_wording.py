@@ -1,6 +1,6 @@
 """Why a proxy has not confirmed a change, for people."""
 
-from node.backend.protocol.enforcement_rpcs import Reason
+from node.backend.protocol.enforcement_rpcs import ProxyProblem, Reason
 
 EXPLANATIONS = {
     Reason.UNCONFIRMED: "the agent has not confirmed the change",
@@ -23,3 +23,12 @@ EXPLANATIONS = {
     Reason.AUDIT: "audit mode allows the calls that intentions deny",
     Reason.PERMISSIVE: "permissive mode allows all calls in plaintext",
 }
+_OF_REMOVED = {
+    Reason.AGENT_FAILED: "the proxy has left the catalog, and still accepts calls with its previous rules: stop it",
+    Reason.OTHER_PROXY: "the proxy has left the catalog, and open calls keep its previous rules until DrainTimeout",
+}
+
+
+def explanation_of(proxy: ProxyProblem) -> str:
+    """Return why a proxy has not confirmed."""
+    return (proxy.is_removed and _OF_REMOVED.get(proxy.reason)) or EXPLANATIONS[proxy.reason]

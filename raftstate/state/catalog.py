@@ -12,6 +12,7 @@ from raftstate.model.rows.catalog import (
     CRITICAL,
     KIND_TYPICAL,
     SERF_HEALTH,
+    STREAM_CHECK,
     Check,
     Node,
     ServiceInstance,
@@ -34,8 +35,10 @@ from raftstate.state.commands import (
 from raftstate.state.kubernetes.tables import forget_node
 from raftstate.state.levels import rules_of
 from raftstate.state.migration_tables import migration_of
+from raftstate.state.recent import RemovedProxy
 from raftstate.state.refusal import CONFLICT, INVALID, UNKNOWN_NODE, UNKNOWN_SERVICE, Refused
 from raftstate.state.step import Step, equal_except_indexes
+from raftstate.state.store import Store
 from raftstate.state.stored_names import with_stored_nodes
 from raftstate.state.table import in_order
 
@@ -292,8 +295,28 @@ def remove_check(step: Step, check: Check) -> None:
     sessions.invalidate_by_check(step, check.node, check.check_id)
 
 
+def _record_removal(store: Store, row: ServiceInstance, *, is_with_host: bool) -> None:
+    """Remember an agent's proxy, which may still serve. An agent removes a proxy's checks before the proxy."""
+    if row.proxy is None or (row.node, SERF_HEALTH) not in store.checks.rows:
+        return
+    checks = store.checks.by_instance.get((row.node, row.id), {}).values()
+    if is_with_host and all(check.name != STREAM_CHECK for check in checks):  # it has never connected
+        return
+    node = store.nodes.rows[row.node]
+    address = row.address or node.address
+    gateway = store.services.gateway_kind(row)
+    store.recent.record_removal(
+        RemovedProxy(row.node, row.id, destination_of(row), gateway, address, row.port, store.clock_us, is_with_host)
+    )
+
+
 def remove_service(step: Step, service: ServiceInstance) -> None:
     """Remove an instance that is stored, with its checks."""
+    _record_removal(step.store, service, is_with_host=False)
+    _remove_service(step, service)
+
+
+def _remove_service(step: Step, service: ServiceInstance) -> None:
     store, key = step.store, (service.node, service.id)
     for check in in_order(store.checks.by_instance.get(key, {})):
         remove_check(step, check)
@@ -310,8 +333,11 @@ def remove_node(step: Step, name: str) -> None:
     """Remove a stored node with its instances, checks and sessions."""
     store = step.store
     sessions.invalidate_by_node(step, name)
-    for service in in_order(store.services.by_node.get(name, {})):
-        remove_service(step, service)
+    services = in_order(store.services.by_node.get(name, {}))
+    for service in services:
+        _record_removal(store, service, is_with_host=True)
+    for service in services:
+        _remove_service(step, service)
     for check in in_order(store.checks.by_node.get(name, {})):
         remove_check(step, check)
     forget_node(step, name)

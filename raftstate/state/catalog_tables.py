@@ -6,7 +6,15 @@ from typing import Any, override
 
 from raftstate.model.levels import without_unused_fields
 from raftstate.model.proxy.transparent import REGISTERED_ADDRESS
-from raftstate.model.rows.catalog import ALL_GATEWAYS, KIND_CONNECT_PROXY, KIND_TYPICAL, Check, Node, ServiceInstance
+from raftstate.model.rows.catalog import (
+    ALL_GATEWAYS,
+    KIND_CONNECT_PROXY,
+    KIND_TYPICAL,
+    Check,
+    Node,
+    ServiceInstance,
+    serves_gateway,
+)
 from raftstate.model.rows.usage import usage_kind
 from raftstate.model.values.name_case import Spellings, name_key
 from raftstate.state.ordered_rows import OrderedRows
@@ -156,6 +164,13 @@ class Services(Table[InstanceKey, ServiceInstance]):
         """Whether a service has both an instance and a mesh endpoint, so that an ingress gateway's ``*`` has it."""
         instances = self.by_name.get(name, {}).values()
         return name in self.by_destination and any(row.kind == KIND_TYPICAL for row in instances)
+
+    def gateway_kind(self, row: ServiceInstance) -> str:
+        """Return the kind of gateway that a proxy serves; empty for any other row."""
+        if row.proxy is None or destination_of(row) not in self.gateways:
+            return ""
+        app = self.rows.get((row.node, row.proxy.destination_service_id))
+        return app.kind if app is not None and serves_gateway(row, app.kind, app.service) else ""
 
     def _count_tags(self, row: ServiceInstance, change: int) -> None:
         counts = self.tags.setdefault(row.service, {})

@@ -1,13 +1,30 @@
 """Tracks recently changed rows, so that a watcher of a large service or catalog need not reread all of them."""
 
-from collections import deque
-from itertools import islice
+from collections import OrderedDict, deque
+from collections.abc import Iterator
+from itertools import islice, takewhile
 from typing import NamedTuple
 
 InstanceKey = tuple[str, str]
 """(node, instance id)"""
 
 HISTORY_MAX = 1024
+REMOVED_PROXIES_MAX = 10_000
+
+
+class RemovedProxy(NamedTuple):
+    """A proxy that has left the catalog."""
+
+    node: str
+    id: str
+    service: str
+    gateway: str
+    """The kind of gateway; empty for a sidecar, or if the gateway was removed before its proxy."""
+    address: str
+    port: int
+    at_us: int
+    """The log time."""
+    is_with_host: bool
 
 
 class RecentKeys[K]:
@@ -38,6 +55,18 @@ class RecentChanges:
         """(list, name): the changed entries of the lists ``nodes`` and ``services``."""
         self.revocations = RecentKeys[tuple[str, str, str]]()
         self.linked_revocations = RecentKeys[tuple[str, str, str, str]]()
+        self._removed_proxies: OrderedDict[InstanceKey, RemovedProxy] = OrderedDict()
+
+    def record_removal(self, proxy: RemovedProxy) -> None:
+        """Remember a removed proxy. It stays here even if its command is rejected, or it registers again."""
+        self._removed_proxies[proxy.node, proxy.id] = proxy
+        self._removed_proxies.move_to_end((proxy.node, proxy.id))
+        if len(self._removed_proxies) > REMOVED_PROXIES_MAX:
+            self._removed_proxies.popitem(last=False)
+
+    def removals_since(self, since_us: float) -> Iterator[RemovedProxy]:
+        """Yield the proxies that were removed since a log time, the latest first."""
+        return takewhile(lambda proxy: proxy.at_us >= since_us, reversed(self._removed_proxies.values()))
 
     def mark(self, index: int = 0) -> Mark:
         """Return the current position. ``index``: that of the store."""

@@ -14,10 +14,12 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from typing import Any
 
 import psutil
 import pytest
 
+from cli.api.client import Api
 from cli.errors import UserFacingError
 from cli.local.cluster.processes import RUNNING
 from node.agent.proxy_config.leaf_keys import signed_by
@@ -40,6 +42,10 @@ FAULTS = (
     *((action, target) for target in ("agent", "server") for action in ("pause", "kill", "cut off")),
     ("pause", "sidecar"),
     ("kill", "sidecar"),
+    ("leave", "host"),
+    ("remove by force", "host"),
+    ("drain", "instance"),
+    ("drain without an agent", "instance"),
 )
 HOSTS = (0, 1)
 CONNECT = (("-sidecar-for",), ("envoy", "-sidecar-for"))
@@ -88,11 +94,35 @@ class Run:
     def __init__(self, stage: Mesh, seed: int, app_port: int) -> None:
         self.stage, self.cluster, self.random = stage, stage.supervisor, random.Random(seed)
         self.ports = free_ports(len(HOSTS))
-        for host, port in zip(HOSTS, self.ports, strict=True):
-            body = {"Name": "db", "ID": f"db-{host}", "Port": app_port, "Connect": {"SidecarService": {"Port": port}}}
-            stage.api(host).put("/v1/agent/service/register", body)
+        self.app_port = app_port
+        for host in HOSTS:
+            self.register(host)
             stage.home(f"db-{host}")
             self.start_sidecar(host)
+
+    def register(self, host: int) -> None:
+        sidecar = {"SidecarService": {"Port": self.ports[host]}}
+        body = {"Name": "db", "ID": f"db-{host}", "Port": self.app_port, "Connect": sidecar}
+        self.stage.api(host).put("/v1/agent/service/register", body)
+
+    def ask_server(self, path: str) -> Any:
+        return Api(self.cluster.http_addr(self.cluster.servers[0])).get(path).json()
+
+    def remove(self, action: str, host: int) -> None:
+        """Take an instance out of the catalog, while its proxy keeps running."""
+        node = f"client-{host + 1}"
+        if action == "leave":
+            self.stage.api(host).put("/v1/agent/leave")
+            wait_until(lambda: self.cluster.state(node) != RUNNING)
+        elif action == "remove by force":
+            self.cluster.kill(node)
+            wait_until(lambda: self.lictor("force-leave", node)[0], equals=0)
+        else:
+            self.stage.api(host).put(f"/v1/agent/service/deregister/db-{host}")
+        wait_until(lambda: all(row["Node"] != node for row in self.ask_server("/v1/catalog/connect/db")))
+        if action == "drain without an agent":
+            self.cluster.kill(node)
+            wait_until(lambda: self.ask_server(f"/v1/health/node/{node}")[0]["Status"], equals="critical")
 
     def start_sidecar(self, host: int) -> None:
         self.stage.sidecar(f"db-{host}", host, [*CONNECT[host], f"db-{host}"], {})
@@ -116,6 +146,9 @@ class Run:
             if action == "kill":
                 self.kill_sidecar(host)
             return ""
+        if target in ("host", "instance"):
+            self.remove(action, host)
+            return ""
         node = self.stage.wait_leader() if target == "server" else f"client-{host + 1}"
         {"pause": self.cluster.pause, "kill": self.cluster.kill, "cut off": self.cut_off}[action](node)
         return node
@@ -127,6 +160,8 @@ class Run:
         self.cluster.heal()
         self.stage.revive()
         for host in HOSTS:
+            if f"db-{host}" not in self.stage.api(host).get("/v1/agent/services").json():
+                self.register(host)
             for process in self.processes(host):
                 process.resume()
             if not self.processes(host):
@@ -193,7 +228,7 @@ class Run:
             confirmed_at = time.monotonic()
             if is_confirmed:
                 require_refused(callers, confirmed_at)
-            if self.cluster.state(f"client-{host + 1}") == RUNNING and target != "sidecar":
+            if self.cluster.state(f"client-{host + 1}") == RUNNING and target in ("agent", "server"):
                 self.kill_sidecar(host)
                 self.start_sidecar(host)
             self.recover()

@@ -61,6 +61,8 @@ class ConnectedSidecar(msgspec.Struct):
     acked_at: float
     """Loop time of the last acknowledgement."""
     app_access: AppAccess = AppAccess.NONE
+    is_pid_visible: bool = False
+    """Whether the agent saw a process with the owner's ID when the stream opened."""
     unresponsive: bool = False
     draining: bool = False
     """Whether the sidecar is shutting down and accepts no new calls."""

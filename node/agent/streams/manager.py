@@ -10,6 +10,7 @@ from functools import partial
 from msgspec.structs import replace
 
 from node.agent.local import LocalState, SidecarOrigin
+from node.agent.proxy_config.cache.sidecars import Phase
 from node.agent.proxy_config.feed import SidecarFeed
 from node.agent.streams.app_start import AppStart
 from node.agent.streams.connected import AppAccess, ConnectedSidecar, StreamOwner, for_instance
@@ -19,6 +20,7 @@ from node.agent.streams.host_partition import ProxyPartition
 from node.agent.streams.limit_shares import LimitShares
 from node.agent.streams.open_calls import CallCounter
 from node.agent.streams.probes import SidecarProbes
+from node.agent.streams.proxy_ends import has_ended, is_running
 from node.agent.streams.proxy_logs import ProxyLogs
 from node.agent.streams.registration import SidecarDefinitions, UnknownTarget
 from node.agent.streams.rejected import RejectedProxies
@@ -69,11 +71,12 @@ class SidecarStreams:
         new_app_start: Callable[[SidecarProbes], AppStart],
         traffic_listener: TrafficListener,
     ) -> None:
+        self._address = options.address
         self._local = local
         self._new_feed = new_feed
         self._register = register
         self._end_drain = end_drain
-        self._shutting_down = False
+        self.is_shutting_down = False
         self._connected: dict[str, ConnectedSidecar] = {}
         self._draining_feeds: list[tuple[str, SidecarFeed]] = []
         """Feeds of replaced processes that are still draining, with their sidecar IDs."""
@@ -81,6 +84,8 @@ class SidecarStreams:
         """The same feeds, by sidecar ID and PID."""
         self.changes = Observable()
         """Notifies when a stream opens or ends, and when a proxy is sent or applies a change of access."""
+        self.on_phase: Callable[[str, Phase], None] = lambda sidecar_id, phase: None
+        """Called when a sidecar's process is known to leave or to have ended."""
         self._leaving: dict[str, ConnectedSidecar] = {}
         """By instance: the connected sidecars that were deregistered."""
         self._tasks = Tasks("sidecar streams")
@@ -176,6 +181,8 @@ class SidecarStreams:
         self._connected[sidecar_id] = sidecar
         sidecar.note = note
         sidecar.shared = shared
+        # If a reload fails, the new process ends and the old one goes on.
+        sidecar.is_pid_visible = not (origin.remote or replaces) and is_running(pid)
         self._follow(sidecar.feed)
         if previous is not None:
             previous.feed.close()
@@ -207,8 +214,14 @@ class SidecarStreams:
                 self.changes.notify()
                 self.traffic.ledger.end(sidecar_id)
                 self.health.ended(sidecar_id)
-                if owner.is_envoy and not self._shutting_down:
+                if owner.is_envoy and not self.is_shutting_down:
                     self._tasks.spawn(self._end_drain(sidecar_id))
+                if not self.is_shutting_down:
+                    self._tasks.spawn(self._record_end(sidecar))
+
+    async def _record_end(self, sidecar: ConnectedSidecar) -> None:
+        if await has_ended(sidecar, self._address) and sidecar.id not in self._connected:
+            self.on_phase(sidecar.id, Phase.ENDED)
 
     def _follow(self, feed: SidecarFeed) -> None:
         self.partition.apply_to(feed)
@@ -382,6 +395,8 @@ class SidecarStreams:
             feed.leave()
         if (sidecar := self._connected.get(sidecar_id)) is not None:
             sidecar.feed.leave()
+            if not sidecar.owner.is_envoy:
+                self.on_phase(sidecar_id, Phase.LEAVING)
             self.traffic.follow_drain(sidecar)
             self._leaving[sidecar.instance] = sidecar
             asyncio.get_running_loop().call_later(RETURN_DELAY_S, self.readmit, sidecar.instance)
@@ -410,7 +425,7 @@ class SidecarStreams:
 
     def end_all(self) -> None:
         """End all streams for an agent shutdown. The sidecars keep running, and their checks keep their status."""
-        self._shutting_down = True
+        self.is_shutting_down = True
         self.health.close()
         self.rejected.close()
         for feed in self._all_feeds():

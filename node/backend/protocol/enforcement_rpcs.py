@@ -108,7 +108,8 @@ class AppliedProxy(msgspec.Struct, frozen=True, array_like=True):
     """The ID of the root that has signed its leaf."""
     default_allow: bool = False
     doubt: Reason | None = None
-    """Why open connections may outlast what it has applied."""
+    """Why open connections may outlast what it has applied. Without ``is_running``, ``OTHER_PROXY`` means that it
+    was deregistered, and that the agent has not seen it end."""
 
 
 class ReportApplied(OperatorRpc[None], frozen=True):
@@ -147,6 +148,9 @@ class ProxyProblem(Wire, frozen=True):
     """For how long it is known to have been behind or, without ``has_report``, to have confirmed nothing."""
     has_report: bool = True
     """Whether a server knows what it has applied. If not, it may well be current."""
+    is_removed: bool = False
+    """Whether it has left the catalog, and gets no changes. It is ``AGENT_FAILED`` if its port accepts connections,
+    and otherwise ``OTHER_PROXY``."""
 
 
 class Enforcement(Wire, frozen=True):

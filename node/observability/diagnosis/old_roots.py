@@ -7,7 +7,7 @@ import msgspec
 from node.backend.interface import Reads
 from node.backend.protocol.ca_rpcs import GetRootRotation, RootRotation
 from node.backend.protocol.declarations import call_operator
-from node.observability.enforcement_wording import EXPLANATIONS
+from node.observability.enforcement_wording import explanation_of
 from raftstate.model.values.clusters import describe_cluster
 from raftstate.model.values.wording import join_names
 
@@ -26,7 +26,7 @@ def waits_for(rotation: RootRotation, may_read: MayRead) -> list[str]:
     for proxy in rotation.proxies:
         is_readable = may_read("node", proxy.node) and may_read("service", proxy.service)
         name = f"{proxy.id} on {proxy.node}" if is_readable else "a hidden proxy"
-        by_reason.setdefault(EXPLANATIONS[proxy.reason], []).append(name)
+        by_reason.setdefault(explanation_of(proxy), []).append(name)
     phrases = [f"{join_names(dict.fromkeys(names))} ({reason})" for reason, names in by_reason.items()]
     if rotation.clusters:
         clusters = map(describe_cluster, rotation.clusters)

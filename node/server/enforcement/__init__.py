@@ -6,6 +6,7 @@ if the proxy or the agent restarts, and an old report can only make a proxy look
 
 - `reports` keeps one server's reports in memory, and compares them with its state.
 - `scope` lists the affected proxies from the catalog.
+- `removed` lists those that have left the catalog, and may still have calls.
 - `verdicts` judges each of them by the reports, its node's health and its port.
 - `survey` runs on the leader, and asks all servers until no proxy is behind.
 - `linked` tells whether another datacenter's change has arrived.

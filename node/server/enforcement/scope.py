@@ -10,14 +10,13 @@ from raftstate.model.rows.catalog import (
     GATEWAYS,
     KIND_TERMINATING_GATEWAY,
     ServiceInstance,
-    serves_gateway,
 )
 from raftstate.model.rows.intention import AUDIT, DENY, WILDCARD
 from raftstate.model.values.name_case import name_key
-from raftstate.state.catalog_tables import destination_of
 from raftstate.state.cluster_settings import stored_settings
 from raftstate.state.config_entries import StoredEntries
 from raftstate.state.external import services_of
+from raftstate.state.recent import RemovedProxy
 from raftstate.state.store import Store
 
 _FOR_ALL = frozenset({Subject.REVOCATIONS, Subject.ROOTS, Subject.LINKED_TRUST})
@@ -60,8 +59,12 @@ class Scope:
         """Yield a service's affected proxies and native instances."""
         linked = _linked_services(store, service)
         for row in store.services.by_destination.get(service, {}).values():
-            if self.subjects_of(_gateway_kind(store, row), (service, *linked)):
+            if self.subjects_of(store.services.gateway_kind(row), (service, *linked)):
                 yield row
+
+    def covers(self, store: Store, proxy: RemovedProxy) -> bool:
+        """Whether a proxy that has left the catalog is affected, as far as the catalog tells."""
+        return bool(self.subjects_of(proxy.gateway, (proxy.service, *_linked_services(store, proxy.service))))
 
     def leniency_of(self, store: Store, service: str) -> Reason | None:
         """Return why a service's proxies let calls pass that they know to be denied."""
@@ -85,13 +88,6 @@ def _linked_services(store: Store, gateway: str) -> Collection[str]:
     if gateway not in store.services.gateways:
         return ()
     return [link.service for link in services_of(store, gateway).value]
-
-
-def _gateway_kind(store: Store, row: ServiceInstance) -> str:
-    if row.proxy is None or destination_of(row) not in store.services.gateways:
-        return ""
-    app = store.services.rows.get((row.node, row.proxy.destination_service_id))
-    return app.kind if app is not None and serves_gateway(row, app.kind, app.service) else ""
 
 
 def denies_by_default(store: Store) -> bool:

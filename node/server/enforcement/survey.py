@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import time
 from collections.abc import Awaitable, Callable, Iterable
 
 import msgspec
@@ -26,9 +27,10 @@ from node.backend.protocol.wire import OperatorRequest, encode
 from node.errors import NodeError
 from node.multicluster.replication.local import LocalDatacenter
 from node.server.enforcement.linked import ARRIVAL_KEYS, has_arrived, origin_of
+from node.server.enforcement.removed import RemovedProxies
 from node.server.enforcement.reports import AppliedReports
 from node.server.enforcement.scope import Scope
-from node.server.enforcement.verdicts import Verdict, verdicts_of, with_port
+from node.server.enforcement.verdicts import Verdict, verdicts_of, verdicts_of_removed, with_port
 from raftstate.backoff import Backoff
 from raftstate.model.rows.catalog import ServiceInstance
 from raftstate.replica.replica import Replica
@@ -39,6 +41,8 @@ POLL_S_MIN = 0.005
 POLL_S_MAX = 0.1
 SERVER_TIMEOUT_S = 2.0
 FAILED_HOST_PROBE_S = 0.5
+REMOVED_PROXY_PROBE_S = 0.2
+"""Every command waits this long after a host was shut down, until the drain time ends."""
 UNUSED_PORT_PROBE_S = 0.05
 """For a proxy that has never run. A firewall that drops the probe must not delay every command."""
 PROBES_MAX = 256
@@ -133,12 +137,15 @@ class Surveys:
         others = (self._ask(*server, request) for server in self._other_servers())
         responses = await gather(self._reports.compare(request), *others)
         reported = _newest_reports([item for items in responses for item in items])
+        removed = RemovedProxies(self._datacenter.store, time.time())
+        scope = Scope(request.question)
         found = {}
-        for node in {*registered, *reported} if request.nodes is None else request.nodes:
+        for node in {*registered, *reported, *removed.by_node} if request.nodes is None else request.nodes:
             store = self._datacenter.store
             rows = [row for row in registered.get(node, ()) if (node, row.id) in store.services.rows]
             statuses = reported.get(node, ())
             found[node] = [*verdicts_of(store, node, rows, statuses, self._age_s)]
+            found[node] += verdicts_of_removed(store, node, removed, reported.get(node), scope)
             await pause()
         return found
 
@@ -169,7 +176,7 @@ class Surveys:
             if reason is not None:
                 lag_s = round(status.lag_s, 1) if status.is_running else 0.0
                 problem = ProxyProblem(verdict.node, status.id, status.service, reason, lag_s, status.has_report)
-                problems.append(problem)
+                problems.append(replace(problem, is_removed=verdict.is_removed))
         problems.sort(key=lambda problem: (problem.node, problem.id))
         return Enforcement(question.index if has_change else 0, origin, enforced, tuple(problems))
 
@@ -190,10 +197,16 @@ def _completed(verdict: Verdict, ports: dict[tuple[str, int], Port]) -> Verdict:
     return verdict if verdict.address is None else with_port(verdict, ports.get(verdict.address, Port.UNKNOWN))
 
 
+def _probe_timeout_s(verdict: Verdict) -> float:
+    if verdict.is_removed:
+        return REMOVED_PROXY_PROBE_S
+    return FAILED_HOST_PROBE_S if verdict.status.reason is Reason.HOST_FAILED else UNUSED_PORT_PROBE_S
+
+
 async def _probe(found: dict[str, list[Verdict]], ports: dict[tuple[str, int], Port]) -> None:
     """Add the ports on which these verdicts depend, those of failed hosts first."""
     timeouts_s = {
-        item.address: FAILED_HOST_PROBE_S if item.status.reason is Reason.HOST_FAILED else UNUSED_PORT_PROBE_S
+        item.address: _probe_timeout_s(item)
         for items in found.values()
         for item in items
         if item.address is not None and item.address not in ports

@@ -7,6 +7,8 @@ from msgspec.structs import replace
 
 from node.backend.port_probe import Port
 from node.backend.protocol.enforcement_rpcs import ProxyStatus, Reason, State
+from node.server.enforcement.removed import RemovedProxies
+from node.server.enforcement.scope import Scope
 from raftstate.model.rows.catalog import (
     CRITICAL,
     SERF_HEALTH,
@@ -27,6 +29,8 @@ class Verdict(msgspec.Struct, frozen=True):
     status: ProxyStatus
     address: tuple[str, int] | None = None
     """Set if the verdict depends on that port; see `with_port`."""
+    is_removed: bool = False
+    """Whether it has left the catalog, and no agent follows it."""
 
 
 def verdicts_of(
@@ -55,12 +59,43 @@ def verdicts_of(
         yield Verdict(node, status, (proxy.address or row.address, proxy.port) if needs_port else None)
     # These are draining, or may start from the agent's cache, or their registration is on its way.
     for status in () if has_failed or liveness is None else statuses.values():
-        yield Verdict(node, status)
+        if not _is_lost(status):
+            yield Verdict(node, status)
+
+
+def verdicts_of_removed(
+    store: Store, node: str, removed: RemovedProxies, reported: Sequence[ProxyStatus] | None, scope: Scope
+) -> Iterator[Verdict]:
+    """Yield a verdict for each of a node's removed proxies that has neither confirmed nor been seen to end.
+
+    ``reported`` is None if no server has a report of that node.
+    """
+    if node not in removed.by_node:
+        return
+    liveness = store.checks.rows.get((node, SERF_HEALTH))
+    has_agent = liveness is not None and not is_agent_down(liveness)
+    statuses = _by_id(reported or ())
+    for proxy in removed.by_node[node]:
+        if (status := statuses.get(proxy.id)) is None:
+            # An agent reports a proxy until it has ended, but a host's last report may be older than the proxy.
+            may_run = not has_agent and (reported is None or proxy.is_with_host) and scope.covers(store, proxy)
+            status = ProxyStatus(proxy.id, proxy.service, may_run, Reason.UNCONFIRMED, has_report=False)
+        is_unfollowed = _is_lost(status) or (status.is_running and not has_agent)
+        if not is_unfollowed or status.reason is None or removed.is_gone(proxy):
+            continue
+        if _is_behind(status) or _is_lost(status):
+            status = replace(status, is_running=True, reason=Reason.OTHER_PROXY)
+            yield Verdict(node, status, (proxy.address, proxy.port), is_removed=True)
+        else:
+            yield Verdict(node, status)
 
 
 def with_port(verdict: Verdict, port: Port) -> Verdict:
     """Complete a verdict with the response of its port."""
     status = verdict.status
+    if verdict.is_removed:  # a proxy that drains may have closed its port, and still have calls
+        reason = Reason.AGENT_FAILED if port is Port.ACCEPTS else status.reason
+        return Verdict(verdict.node, replace(status, reason=reason), is_removed=True)
     if port is Port.ACCEPTS:
         reason = Reason.AGENT_FAILED if status.reason is Reason.HOST_FAILED else status.reason
         return Verdict(verdict.node, replace(status, reason=reason, is_running=True))
@@ -100,6 +135,11 @@ def _by_id(statuses: Sequence[ProxyStatus]) -> dict[str, ProxyStatus]:
 
 def _is_behind(status: ProxyStatus) -> bool:
     return status.reason is not None and status.reason.state is State.BEHIND
+
+
+def _is_lost(status: ProxyStatus) -> bool:
+    """Whether its agent has neither its registration nor its stream, and has not seen it end."""
+    return not status.is_running and status.reason is Reason.OTHER_PROXY
 
 
 def _may_run(status: ProxyStatus) -> bool:

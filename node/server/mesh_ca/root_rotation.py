@@ -101,7 +101,7 @@ class RootRotations:
         self._waiting = {leak: RootRotation(leak.step, proxies=live)}
         if live:
             return leak.is_forced and waited_s >= RENEWAL_S_UNCONFIRMED
-        has_unconfirmed = any(item.reason.state is State.UNKNOWN for item in proxies)
+        has_unconfirmed = any(item.reason.state is State.UNKNOWN and not item.is_removed for item in proxies)
         return waited_s >= (RENEWAL_S_UNCONFIRMED if has_unconfirmed else RENEWAL_S_MIN)
 
     async def _are_dropped(self, leak: RootLeak) -> bool:

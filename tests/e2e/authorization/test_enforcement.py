@@ -145,7 +145,7 @@ async def test_a_failed_host_fails_a_denial_only_while_its_proxy_accepts_calls(t
         await mesh.enforced("intentions", "confirm", "-revocations")
 
 
-async def test_a_stopped_sidecar_is_confirmed_only_through_its_agent_and_its_port(tmp_path: Path) -> None:
+async def test_a_stopped_sidecar_is_confirmed_only_through_its_agent(tmp_path: Path) -> None:
     async with site(tmp_path) as mesh:
         port = (await mesh.start("db-1")).ports.public_port
         await mesh.start("db-2", "server-1")
@@ -156,9 +156,7 @@ async def test_a_stopped_sidecar_is_confirmed_only_through_its_agent_and_its_por
 
         with socket.create_server(("", port)):
             await mesh.silent(*ALLOW)
-            await eventually(lambda: mesh.agent().applied_reports._reported[0].problem, equals=Reason.DISCONNECTED)
-            assert f"{DB}: the proxy is not connected" in await mesh.behind(*DENY)
-        await mesh.enforced(*DENY)
+            await mesh.enforced(*DENY)
 
         await mesh.dc1.stop("client-1")
         await mesh.silent(*ALLOW)

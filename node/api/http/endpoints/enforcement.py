@@ -34,6 +34,7 @@ from node.backend.protocol.enforcement_rpcs import (
     Subject,
     get_enforcement,
 )
+from node.backend.selection.known_services import is_known_service
 from node.backend.selection.unnamed_instances import instances_with_id
 from node.errors import NoLeader, Refused
 from node.observability.diagnosis.revocation_gaps import read_gaps
@@ -61,9 +62,12 @@ async def enforcement(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Whether the proxies have applied what is stored: ``?subject=&service=&instance=&wait=&at=``.
 
     It waits until none is behind. ``service`` names the destinations of intentions. ``instance`` names the instances
-    that a denial or a revocation must match. All but ``wait`` and ``at`` may be repeated.
+    that a denial or a revocation must match. All but ``wait`` and ``at`` may be repeated. With ``known``, it is
+    an error if nothing has a service's name.
     """
     question = await _question(ctx, request)
+    if "known" in request.query:
+        await _require_known(ctx, question)
     deadline = asyncio.get_running_loop().time() + question.wait_s
     result = await _ask(ctx, question)
     problems = problems_of(result, "", lambda proxy: _may_name(ctx, proxy))
@@ -126,6 +130,17 @@ async def _service_of(ctx: Context, name: str) -> str:
         raise BadRequest("?service= must not be empty")
     service, colon, _ = (identity := await identity_of(ctx, name)).partition(":")
     return service if colon else (await resolve_reference(ctx, identity))[0]
+
+
+async def _require_known(ctx: Context, question: GetEnforcement) -> None:
+    """Raise BadRequest for a name that no instance, counted proxy, intention or entry has. It may be misspelt."""
+    for name in question.services:
+        if name == WILDCARD or await is_known_service(ctx.unfiltered, name):
+            continue
+        alone = GetEnforcement((Subject.INTENTIONS,), (name,))
+        result = await _ask(ctx, alone)
+        if not (result.enforced or result.proxies or any(await _ask_others(ctx, alone))):
+            raise BadRequest(f"no instance, proxy, intention or entry has the name {name[:80]!r}")
 
 
 def _permissions(subject: Subject, services: Sequence[str]) -> list[Permission]:

@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterable
 from enum import StrEnum
 
 from node.backend.protocol.enforcement_rpcs import Enforcement, ProxyProblem, Reason, State
-from node.observability.enforcement_wording import EXPLANATIONS
+from node.observability.enforcement_wording import explanation_of
 from raftstate.model.wire import Wire
 
 NAMED_MAX = 1000
@@ -60,17 +60,13 @@ def problems_of(
     result: Enforcement, datacenter: str, may_name: Callable[[ProxyProblem], bool]
 ) -> list[EnforcementProblem]:
     """Group a datacenter's proxies by their reason."""
-    by_reason: dict[Reason, list[ProxyProblem]] = {}
+    by_reason: dict[tuple[Reason, str], list[ProxyProblem]] = {}
     for proxy in result.proxies:
-        by_reason.setdefault(proxy.reason, []).append(proxy)
+        by_reason.setdefault((proxy.reason, explanation_of(proxy)), []).append(proxy)
     problems = []
-    for reason, proxies in by_reason.items():
+    for (reason, text), proxies in by_reason.items():
         named = tuple(NamedProxy(item.node, item.id, item.service) for item in proxies if may_name(item))
-        problems.append(
-            EnforcementProblem(
-                reason.state, reason, EXPLANATIONS[reason], datacenter, len(proxies), named[:NAMED_MAX]
-            )
-        )
+        problems.append(EnforcementProblem(reason.state, reason, text, datacenter, len(proxies), named[:NAMED_MAX]))
     return problems
 
 

@@ -2,13 +2,13 @@
 
 from collections.abc import Iterable, Iterator
 
-from node.backend.protocol.enforcement_rpcs import ProxyProblem, Reason
+from node.backend.protocol.enforcement_rpcs import ProxyProblem
 from node.observability.diagnosis.catalog.cluster import NOT_VERIFIED
 from node.observability.diagnosis.catalog.enforcement import PROXY_BEHIND
 from node.observability.diagnosis.evidence import Evidence
 from node.observability.diagnosis.findings import DEGRADED, WARNING, Finding
 from node.observability.diagnosis.rules import rule
-from node.observability.enforcement_wording import EXPLANATIONS
+from node.observability.enforcement_wording import explanation_of
 from raftstate.model.values.wording import join_names
 
 NORMAL_LAG_S = 2.0
@@ -38,15 +38,14 @@ def are_denied(evidence: Evidence, service: str) -> str:
 
 def proxies_behind(proxies: Iterable[ProxyProblem]) -> Iterator[Finding]:
     """Yield a finding for each of these proxies. Those of one node with the same reason are listed as one."""
-    groups: dict[tuple[str, Reason], list[ProxyProblem]] = {}
+    groups: dict[tuple[str, str], list[ProxyProblem]] = {}
     for proxy in proxies:
-        groups.setdefault((proxy.node, proxy.reason), []).append(proxy)
-    for (node, reason), members in groups.items():
+        groups.setdefault((proxy.node, explanation_of(proxy)), []).append(proxy)
+    for (node, text), members in groups.items():
         ids = [proxy.id for proxy in members]
         # Reports are also missing for a while after their server has stopped, so that is only a warning.
         lags_s = [proxy.lag_seconds for proxy in members if proxy.has_report]
         severity = DEGRADED if max(lags_s, default=0.0) >= PROBLEM_LAG_S else WARNING
         enforced = "enforced" if lags_s else "known to be enforced"
         for service in dict.fromkeys(proxy.service for proxy in members):
-            text = EXPLANATIONS[reason]
             yield PROXY_BEHIND(severity, service=service, node=node, proxies=ids, enforced=enforced, reason=text)
