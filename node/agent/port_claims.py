@@ -4,6 +4,10 @@ The agent accepts a second registration of a port, which ``lictor services add``
 second sidecar waits for the port. In its own process, it does not start if both use the port for an upstream, and the
 calling or the called services differ. If it is already running, it does not get that upstream, and its health check
 warns.
+
+These rules do not apply to sidecars that may have their own network namespace: Envoy, those with ``-transparent``,
+``-container`` or ``-netns``, and separate sidecars that reach the agent from another address or through its
+``http_socket``.
 """
 
 from collections.abc import Iterator, Mapping

@@ -1,4 +1,7 @@
-"""The app's user namespace: which IDs exist in it, and which capabilities the app has."""
+"""The app's user namespace: which IDs exist in it, and which capabilities the app has.
+
+If a user other than root starts the app, the files of other users appear to belong to ``nobody``.
+"""
 
 import os
 from contextlib import suppress

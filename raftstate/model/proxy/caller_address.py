@@ -1,4 +1,11 @@
-"""The setting for the source address at which an app sees the calls that its sidecar delivers."""
+"""The setting for the source address at which an app sees the calls that its sidecar delivers.
+
+A change applies to new connections without a restart.
+
+A pod with its own Kubernetes identity gets calls at the pod's address, as it would without a sidecar, unless you set
+``loopback``. An Envoy in another network than its agent's needs a registered address or a ``bind_address``, which it
+uses as the source.
+"""
 
 from enum import StrEnum
 

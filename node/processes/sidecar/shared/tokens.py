@@ -1,4 +1,8 @@
-"""How a shared proxy gets the ACL token of each of its services."""
+"""How a shared proxy gets the ACL token of each of its services.
+
+To list the sidecars, the proxy uses the first token with ``service:read`` on all services: the one from the flags,
+the file ``dns``, or a service's.
+"""
 
 from collections.abc import Iterator
 from pathlib import Path
