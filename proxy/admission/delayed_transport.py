@@ -8,6 +8,7 @@ from functools import partial
 from typing import Any
 
 from proxy.channels.socket_channel import SocketChannel
+from proxy.http.waits import WaitCounter
 from proxy.net.channel import Data
 from proxy.net.protocol import Transport
 from proxy.net.tcp import TcpTransport
@@ -25,7 +26,8 @@ class DelayedTransport:
     A black hole also stops reading. It loses nothing, as TCP retransmits once a network is repaired.
     """
 
-    def __init__(self, channel: SocketChannel) -> None:
+    def __init__(self, channel: SocketChannel, waits: WaitCounter) -> None:
+        self._waits = waits
         self._inner: Transport = channel.transport
         self._channel: SocketChannel | None = channel
         self._loop = asyncio.get_running_loop()
@@ -95,6 +97,10 @@ class DelayedTransport:
     # Transport
 
     def write(self, data: Data) -> None:
+        if self._delay_s != math.inf:
+            # The part of the delay that overlaps with that of the previous data is counted already.
+            gap_s = self._loop.time() - self._held[-1][0] if self._held else math.inf
+            self._waits.injected_s += min(self._delay_s, gap_s)
         self._hold(partial(self._inner.write, bytes(data)), len(data) + _STEP_BYTES)
 
     def write_eof(self) -> None:

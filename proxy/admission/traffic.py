@@ -9,6 +9,7 @@ from proxy.config.configuration import Configuration
 from proxy.http.counters import HttpCounters
 from proxy.http.exchange import Exchange
 from proxy.http.passive import PassiveHttpCounter
+from proxy.http.waits import WaitCounters
 from proxy.logs.limited_log import LimitedLog
 from proxy.message.local_reply import LocalReply
 from proxy.telemetry.access_log import INBOUND, Entry, Observer
@@ -33,6 +34,7 @@ class InboundTraffic:
         """Called for each call that has ended."""
         self.requests: dict[str, HttpCounters] = {}
         """By calling service."""
+        self.waits = WaitCounters()
         self._responses_at_other_protocol = -1
         """The number of HTTP responses when the app last served a connection in another protocol."""
         self._reported_responses = 0
@@ -45,16 +47,19 @@ class InboundTraffic:
         self._log = LimitedLog(log)
 
     @property
-    def _service(self) -> str:
+    def service(self) -> str:
+        """The called service; empty until it is configured."""
         return self._config.self.service if self._config.self is not None else ""
 
     def connections_of(self, identity: Identity) -> PairStats:
         """Return the counters of a caller's connections."""
-        return self._metrics.pair("inbound", identity.name, self._service)
+        return self._metrics.pair("inbound", identity.name, self.service)
 
     def requests_of(self, identity: Identity) -> HttpCounters:
         """Return the counters of a caller's requests."""
-        return self.requests.setdefault(identity.name, HttpCounters())
+        counters = self.requests.setdefault(identity.name, HttpCounters())
+        counters.waits = self.waits.of(identity.name, False)
+        return counters
 
     def passive_counter(self, identity: Identity, port: str) -> PassiveHttpCounter:
         """Return a request counter for a connection that is relayed unmodified."""
@@ -83,7 +88,7 @@ class InboundTraffic:
 
     def rate_limited(self, exchange: Exchange, reply: LocalReply) -> None:
         """Record which limit rejected a request."""
-        self.callers.record_limited_request(exchange.client.identity.name, self._service, reply, time.time())
+        self.callers.record_limited_request(exchange.client.identity.name, self.service, reply, time.time())
 
     def bad_response(self, source: str, failure: str) -> None:
         """Record that the app sent no valid response to the most recent request from ``source``."""
@@ -111,12 +116,12 @@ class InboundTraffic:
     def http_counters(self) -> Iterable[tuple[Labels, HttpCounters]]:
         """Yield all request counters with their labels."""
         for source, counters in self.requests.items():
-            yield (("direction", "inbound"), ("source", source), ("destination", self._service)), counters
+            yield (("direction", "inbound"), ("source", source), ("destination", self.service)), counters
 
     def failures(self) -> Iterable[FailureStreak]:
         """Yield the ongoing streaks of failed requests."""
         for source, counters in self.requests.items():
-            yield from counters.failures.streaks(counters.outcomes, time.time(), INBOUND, source, self._service)
+            yield from counters.failures.streaks(counters.outcomes, time.time(), INBOUND, source, self.service)
 
     def report(self, abandoned: Mapping[str, int], open_bytes: Mapping[PairStats, int]) -> tuple[CallerCounts, ...]:
         """Return the counts by calling service.

@@ -7,6 +7,7 @@ from operator import attrgetter
 
 import msgspec
 
+from proxy.control.wait_marks import WaitMarks
 from proxy.logs.backlog import LogBacklog
 from raftstate.model.proxy.breakdown import BY_SUBSET, BreakdownRow
 from raftstate.model.proxy.draining import OpenCalls
@@ -20,6 +21,7 @@ from raftstate.model.proxy.traffic import (
     TappedCall,
 )
 from raftstate.model.proxy.transparent import EgressCounts
+from raftstate.model.proxy.waits import Waits, WaitWindow
 from raftstate.model.values.pod_identity import may_be_mesh_name
 from raftstate.model.wire import to_json
 lazy from proxy.runtime.proxy import Proxy
@@ -31,6 +33,7 @@ ROUTE_BYTES_MAX = 192 * 1024
 """The maximum size of the route counts in one report, which must fit in a request to the agent."""
 BREAKDOWN_BYTES_MAX = 128 * 1024
 PATH_BYTES_MAX = 384 * 1024
+WAIT_BYTES_MAX = 96 * 1024
 WATCHED_INTERVAL_S_MAX = 10.0
 """A report interval up to this long means that someone is watching the traffic."""
 
@@ -49,6 +52,7 @@ class TrafficReports:
         self._sent_routes: dict[tuple[str, str], RouteCounts] = {}
         """The route counts that the agent already has, by listener and route."""
         self._sent_egress: dict[tuple[str, int], EgressCounts] = {}
+        self._wait_marks = WaitMarks()
         self._due_at = 0.0
         self.wants_count = False
         """Whether the agent is waiting for the open calls."""
@@ -124,7 +128,12 @@ class TrafficReports:
             breakdown=self._take_breakdown(self._watch.breakdowns),
             watched=self._watch.breakdowns,
             egress=tuple(item for item in report.egress if self._sent_egress.get((item.host, item.port)) != item),
+            waits=self._recent_waits(report.waits, now) if self._watch.waits else None,
         )
+
+    def _recent_waits(self, totals: Sequence[Waits], now: float) -> WaitWindow:
+        window = self._wait_marks.window(totals, now)
+        return WaitWindow(window.elapsed_s, _first_bytes(window.rows, WAIT_BYTES_MAX))
 
     def _changed_counts(self, all_counts: Sequence[CallerCounts]) -> list[CallerCounts]:
         """Return the counts that the agent lacks. If their paths do not all fit, the oldest news goes first."""
@@ -183,6 +192,7 @@ class TrafficReports:
         if not self.is_requested:
             return ack
         report = sidecar.status()
+        self._wait_marks.mark(report.waits, now)
         return msgspec.structs.replace(
             ack,
             error=report.error,

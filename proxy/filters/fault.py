@@ -62,6 +62,9 @@ class FaultFilter(Filter):
             return None
         if self._on_fault is not None:
             self._on_fault(caller)
+        waits = exchange.client.counters.waits
+        if waits is not None:
+            waits.injected_s += choice.fault.delay_s
         return Pause(asyncio.sleep(choice.fault.delay_s, choice.reply)) if choice.fault.delay_s else choice.reply
 
 

@@ -76,6 +76,7 @@ class Exchange(RequestView):
         self.instance_name = ""
         """The same with its node, for messages."""
         self._port_name: object = ""
+        self._called = ""
         self.is_abandoned = False
         """Whether the client has given up, although the exchange continues in case it has only half-closed."""
         self.undelivered = False
@@ -132,6 +133,12 @@ class Exchange(RequestView):
         service = self.service_name("")
         return qualified_name(service, self.cluster) if service else ""
 
+    def called_service(self) -> str:
+        """Return the service of the last attempt, or else `destination`. They differ after a failover."""
+        if not self._called:
+            return self.destination()
+        return qualified_name(self._called, self.cluster) if self.cluster else self._called
+
     def port(self) -> str:
         """Return the named port of the last attempt; empty for the default port."""
         name = self._port_name
@@ -141,6 +148,7 @@ class Exchange(RequestView):
         """Record that the request is sent to this instance."""
         self.instance = key.instance
         self.instance_name = name
+        self._called = key.service
         self.cluster = key.cluster
         self._port_name = key.port_name
         if self.trace is not None:

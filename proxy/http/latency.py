@@ -39,6 +39,10 @@ class LatencyCounter:
         self._counts = [0] * (first - bucket) + self._counts + [0] * (bucket + 1 - first - len(self._counts))
         self._first = min(first, bucket)
 
+    def is_empty(self) -> bool:
+        """Whether no call was counted."""
+        return not self._counts
+
     def fine(self) -> Histogram:
         """Return the counts so far."""
         return Histogram(self._first, tuple(self._counts)) if self._counts else NO_LATENCY

@@ -12,6 +12,7 @@ from raftstate.model.proxy.request_tests import MirrorCounts, merged_mirror_coun
 from raftstate.model.proxy.route_traffic import RouteCounts, merged_route_counts
 from raftstate.model.proxy.traffic import CallerCounts, EjectedInstance
 from raftstate.model.proxy.transparent import EgressCounts, merged_egress
+from raftstate.model.proxy.waits import Waits, merged_waits
 
 
 class ProxyReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -41,6 +42,8 @@ class ProxyReport(msgspec.Struct, frozen=True, kw_only=True):
     """None unless the sidecar is permissive."""
     redirection: str = ""
     """The state of the rules that redirect traffic to it."""
+    waits: tuple[Waits, ...] = ()
+    """The totals since the proxy started."""
 
 
 def merged(reports: Sequence[ProxyReport]) -> ProxyReport:
@@ -60,4 +63,5 @@ def merged(reports: Sequence[ProxyReport]) -> ProxyReport:
         observations=merged_observations(report.observations for report in reports),
         routes=merged_route_counts(counts for report in reports for counts in report.routes),
         egress=merged_egress(tuple(counts for report in reports for counts in report.egress)),
+        waits=merged_waits(row for report in reports for row in report.waits),
     )

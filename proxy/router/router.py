@@ -9,6 +9,7 @@ from proxy.http.counters import UNTIMED
 from proxy.http.outcomes import ERROR
 from proxy.http.route import RouteSettings
 from proxy.http.timeouts import Timeouts
+from proxy.http.waits import WaitCounters
 from proxy.message.local_reply import CIRCUIT_BREAKER, ENVOY_OVERLOADED, UPSTREAM_UNAVAILABLE, LocalReply
 from proxy.net.memory_budget import BUFFERS_FULL
 from proxy.router.route import PlanRoute
@@ -23,6 +24,7 @@ class Router:
     def __init__(self, cluster: Cluster, telemetry: UpstreamTelemetry) -> None:
         self.cluster = cluster
         self.telemetry = telemetry
+        self.waits = WaitCounters()
         self.pools = Pools(cluster)
         self._dialed_pools: dict[str, Pools] = {}
         """By the external host that clients dialed. A connection to a gateway is bound to one host."""

@@ -18,9 +18,11 @@ from proxy.roles.role import Role
 from proxy.roles.sidecar import SidecarRole
 from proxy.roles.terminating_gateway import TerminatingGatewayRole
 from proxy.roles.transparent import TransparentRole
+from proxy.runtime.waits import collect_waits
 from raftstate.model.proxy.observations import ProxyObservations
 from raftstate.model.proxy.request_limits import Demand
 from raftstate.model.proxy.request_tests import MirrorCounts, merged_mirror_counts
+from raftstate.model.proxy.waits import Waits
 
 
 class Roles:
@@ -106,13 +108,14 @@ class Roles:
                 failing_jobs=self._context.tasks.jobs.failing(),
             ),
             routes=tuple(self.ingress.route_counts()),
+            waits=self._waits(with_open_calls=True),
         )
         return merged([own_report, *(role.report() for role in self._all), self._context.upstreams.report()])
 
     def status(self) -> ProxyReport:
         """Return a cheaper form of :meth:`report`, for errors and states. It omits calls to external services."""
         context = self._context
-        own_report = ProxyReport(error="; ".join(context.ports.errors))
+        own_report = ProxyReport(error="; ".join(context.ports.errors), waits=self._waits(with_open_calls=False))
         role_reports = (
             self.sidecar.report(),
             self.terminating.status(),
@@ -120,6 +123,12 @@ class Roles:
             self.mesh_gateway.report(),
         )
         return merged([own_report, *role_reports, context.upstreams.report()])
+
+    def _waits(self, *, with_open_calls: bool) -> tuple[Waits, ...]:
+        me = self._context.config.self
+        upstreams = self._context.upstreams.by_name.values()
+        handlers = self._active_inbound_handlers()
+        return collect_waits(me.service if me else "", upstreams, handlers, with_open_calls=with_open_calls)
 
     def take_demands(self, now: float) -> tuple[Demand, ...]:
         """Return the demand for shared rate limits since the last call."""

@@ -59,6 +59,7 @@ class WorkerReports:
             traffic=callers.without_active_calls(worker.report.traffic),
             routes=worker.report.routes,
             egress=tuple(replace(counts, active=0) for counts in worker.report.egress),
+            waits=tuple(row.without_open_calls() for row in worker.report.waits),
         )
         self._exited_report = report.merged([self._exited_report, counters])
 

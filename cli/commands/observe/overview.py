@@ -44,7 +44,7 @@ RESTRICTED = "Not everything was checked, because the token lacks operator:read 
 
 def get_diagnosis[T](api: Api, read: Read[T], takes_s: float = 0.0) -> Response[T]:
     """Read an endpoint that diagnoses the mesh, with a longer timeout if ``-datacenter`` is set."""
-    return read.send(takes_s=REMOTE_DIAGNOSIS_S if api.datacenter else takes_s)
+    return read.send(takes_s=max(takes_s, REMOTE_DIAGNOSIS_S if api.datacenter else 0.0))
 
 
 def unreported_nodes(traffic: MeshTraffic) -> list[str]:

@@ -85,6 +85,7 @@ def build_view(traffic: MeshTraffic, leader: str) -> View:
             service[name] = round(service[name] + pair[name], 3)
         for quantile in ("P50Ms", "P99Ms"):
             service[quantile] = max(service[quantile], pair[quantile])
+        service["TCPOnly"] = service.get("TCPOnly", True) and pair.get("Protocol") == "tcp"
     for merged in traffic.get("Latencies", ()):
         if merged["Service"] in by_service:
             by_service[merged["Service"]].update(merged)
@@ -149,7 +150,7 @@ def cells(service: dict[str, Any]) -> tuple[object, ...]:
     is_remote = "@" in service["Service"] and not service["Sidecars"]
     sidecars = "-" if is_remote else f"{service['Ready']}/{service['Sidecars']}"
     errors = service["ErrorsPerSecond"]
-    is_measured = service["P99Ms"] or not service["CallsPerSecond"]
+    is_measured = (service["P99Ms"] and not service.get("TCPOnly")) or not service["CallsPerSecond"]
     is_reported = service["CallsPerSecond"] or service.get("ReportsCalls", True)
     return (
         display_name(service["Service"]),
@@ -221,8 +222,8 @@ def top(args: Args) -> None:
 
     With a service, show its calls by subset, route and instance, as its callers and gateways count them.
 
-    Figures cover the last ten seconds. A dash means not measured: results and latency are known only for HTTP and
-    gRPC.
+    Figures cover the last ten seconds. A dash means not measured: errors are known only for HTTP and gRPC. For TCP,
+    the latency is the time from a client's last byte to the first byte back.
     """
     api = Api.of(args)
     is_live = has_terminal() and not (args.boolean("json") or args.boolean("once"))

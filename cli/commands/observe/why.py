@@ -9,9 +9,9 @@ from cli.api.undo_hint import undo_command
 from cli.commands.observe.overview import get_diagnosis, print_datacenter_note
 from cli.errors import UsageError
 from cli.terminal.flags import Args, Commands, Flag
-from cli.terminal.output import Styled, echo, one_line, print_table
+from cli.terminal.output import Styled, echo, note, one_line, print_table
 from cli.terminal.rows import print_if_json
-from node.observability.diagnosis.findings import CAUSES, NOTHING
+from node.observability.diagnosis.findings import CAUSES, NOT_BLOCKED, NOTHING
 from raftstate.model.rows.catalog import GATEWAYS
 lazy from node.api.client.results import IngressRouteStatus, ObjectState, Why
 lazy from node.observability.diagnosis.catalog.paths import HIDDEN
@@ -36,12 +36,14 @@ commands = Commands()
     "service. If DESTINATION is a URL, it follows that request through the gateway. Write a service in "
     "another cluster as SERVICE@DATACENTER or SERVICE@PEER.peer, and a Kubernetes service account or Service as "
     "NAMESPACE/NAME.\n\n"
+    "If nothing blocks the calls, it shows how long they take. If they look slow, it watches them for 12 s, and "
+    "shows where the time goes.\n\n"
     "The source's sidecar sends probes, which the destination's sidecars authorize. The probes\n"
     "never reach the apps. You can run this against any agent.\n" + _CODES,
     example="web api -path /v2/users",
 )
 def why(args: Args) -> int:
-    """Diagnose why calls to a service fail, from another service or instance, or from external clients."""
+    """Diagnose why calls to a service fail or are slow, from another service or instance, or from outside."""
     code = _explain(args)
     if code and not args.boolean("json"):
         print_datacenter_note(Api.of(args))
@@ -62,12 +64,14 @@ def _explain(args: Args) -> int:
     params |= {name: args.text(name) for name in ("method", "path", "port") if args.text(name)}
     api = Api.of(args)
     result = get_diagnosis(api, api.mesh.why(params)).json()
+    if watch_s := result.get("WatchSeconds"):
+        note(f"The calls look slow. Watching them for {watch_s} s to see where the time goes…")
+        result = get_diagnosis(api, api.mesh.why(params | {"watch": "true"}), watch_s).json()
     if print_if_json(args, result):
         return int(result["Status"])
     for step in result.get("Steps", ()):
         echo(f"{step['Name'] + ':':<13}{one_line(step['Text'])}")
-    healthy = result["Cause"] == NOTHING
-    echo(Styled(one_line(result["Text"]), "green" if healthy else "red"))
+    _print_verdict(result)
     _print_changes(args, [result])
     if result["Remedy"]:
         echo(f"To fix it: {one_line(result['Remedy'])}")
@@ -75,6 +79,26 @@ def _explain(args: Args) -> int:
     for text in others:
         echo(f"Also: {one_line(text)}")
     return int(result["Status"])
+
+
+def _print_verdict(result: Why) -> None:
+    """Print what blocks the calls, or else how long they take."""
+    slowness = result.get("Slowness")
+    lines = slowness["Lines"] if slowness else []
+    text = result["Text"]
+    for line in lines:  # the text repeats one of them, for clients that show only the text
+        text = text.removesuffix(f". But {line}")
+    if result["Cause"] != NOTHING:
+        echo(Styled(one_line(text), "red"))
+    elif slowness and slowness["Kind"]:
+        for line in lines:
+            echo(Styled(one_line(line), "yellow"))
+        if not text.startswith(NOT_BLOCKED) or ". " in text:  # it has more to say
+            echo(one_line(text))
+    else:
+        echo(Styled(one_line(text), "green" if text == result["Text"] else "yellow"))
+        for line in lines:
+            echo(one_line(line))
 
 
 def _print_changes(args: Args, results: Iterable[Why | IngressRouteStatus]) -> None:

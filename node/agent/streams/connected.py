@@ -18,6 +18,7 @@ from raftstate.model.proxy.request_limits import Demand
 from raftstate.model.proxy.request_tests import MirrorCounts
 from raftstate.model.proxy.sidecar_headers import ENVOY_PID
 from raftstate.model.proxy.traffic import EjectedInstance
+from raftstate.model.proxy.waits import WaitWindow
 from raftstate.model.rows.intention import ENFORCE
 
 
@@ -105,6 +106,10 @@ class ConnectedSidecar(msgspec.Struct):
     outbound: RouteWindow = msgspec.field(default_factory=RouteWindow)
     """Its recent requests by destination."""
     breakdown: BreakdownWindow = msgspec.field(default_factory=BreakdownWindow)
+    waits: WaitWindow | None = None
+    """None until its first report, and if it does not measure them."""
+    waits_at: float = 0.0
+    """Loop time of that report."""
 
     @property
     def yields_stream(self) -> bool:

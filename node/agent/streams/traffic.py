@@ -15,6 +15,7 @@ from node.observability.traffic.breakdown_ledger import SubsetTotals
 from node.observability.traffic.egress_ledger import EgressLedger
 from node.observability.traffic.ledger import Ledger
 from node.observability.traffic.uncounted import ENVOY, NOT_REPORTING
+from node.observability.traffic.waits import with_tcp_waits
 from raftstate.acl import READ
 from raftstate.model.proxy.external import STATES_MAX
 from raftstate.model.proxy.observations import ProxyObservations, merged_observations
@@ -25,6 +26,7 @@ from raftstate.model.proxy.route_traffic import BY_DESTINATION
 from raftstate.model.proxy.sidecar import SidecarAck, Watch
 from raftstate.model.proxy.traffic import TappedCall
 from raftstate.model.rows.intention import AUDIT, ENFORCE
+from raftstate.model.wire import to_msgpack
 
 STUCK_AFTER_S = 30.0
 """Longer than Envoy waits for a resource before it applies an update without it."""
@@ -65,7 +67,7 @@ class TrafficReports:
         token = sidecar.feed.proxy.authorizer()
         watched = dict.fromkeys((*self._watch.breakdowns, *services_to_watch(sidecar)))
         breakdowns = tuple(name for name in watched if token.allows("service", name, READ))
-        sidecar.feed.watch = msgspec.structs.replace(self._watch, taps=taps, breakdowns=breakdowns)
+        sidecar.feed.watch = msgspec.structs.replace(self._watch, taps=taps, breakdowns=breakdowns, waits=True)
 
     def follow_drain(self, sidecar: ConnectedSidecar) -> None:
         """Ask a sidecar that was just deregistered for the calls that it makes from now on."""
@@ -94,6 +96,8 @@ class TrafficReports:
         sidecar.ejected = ack.traffic.ejected
         sidecar.plaintext = merged_plaintext([ack.traffic.plaintext])
         sidecar.redirection = ack.traffic.redirection
+        sidecar.waits = ack.traffic.waits
+        sidecar.waits_at = sidecar.acked_at
         if ack.traffic.observations is not None:
             sidecar.observations = merged_observations([ack.traffic.observations])  # applies the size limits
         counts = ack.traffic.routes
@@ -118,7 +122,9 @@ class TrafficReports:
 
     def pairs(self, at: float) -> tuple[PairTraffic, ...]:
         """Return the traffic between services, without the stale rates of unresponsive sidecars."""
-        return self.ledger.rows(at, {sidecar.id for sidecar in self._connected.values() if sidecar.unresponsive})
+        sidecars = self._connected.values()
+        rows = self.ledger.rows(at, {sidecar.id for sidecar in sidecars if sidecar.unresponsive})
+        return with_tcp_waits(rows, (item.waits for item in sidecars if item.waits and not item.unresponsive))
 
     def egress(self, at: float) -> tuple[EgressTraffic, ...]:
         """Return the connections that leave the mesh."""
@@ -186,6 +192,8 @@ class TrafficReports:
             breakdowns=() if sidecar.unresponsive else sidecar.breakdown.recent(self._watch.breakdowns),
             uncounted=_why_uncounted(sidecar),
             tcp_destinations=_tcp_destinations(sidecar),
+            waits=to_msgpack(sidecar.waits) if sidecar.waits else b"",
+            waits_age_s=asyncio.get_running_loop().time() - sidecar.waits_at if sidecar.waits else 0.0,
         )
 
     def _with_pod_names(self, observations: ProxyObservations) -> ProxyObservations:

@@ -2167,6 +2167,18 @@ class SidecarStartup(TypedDict):
     ProcessRecords: NotRequired[str]
 
 
+class Slowness(TypedDict):
+    """`node.observability.diagnosis.slowness.Slowness`."""
+
+    Kind: NotRequired[str]
+    Service: NotRequired[str]
+    Caller: NotRequired[str]
+    Instance: NotRequired[str]
+    Ms: NotRequired[int]
+    UsualMs: NotRequired[int]
+    Lines: NotRequired[list[str]]
+
+
 class StartedCanary(TypedDict):
     """`node.backend.protocol.canary_rpcs.StartedCanary`."""
 
@@ -2467,6 +2479,8 @@ class Why(TypedDict):
     Tried: list[InstanceProbe]
     Troubles: list[str]
     Steps: NotRequired[list[Step]]
+    Slowness: NotRequired[Slowness]
+    WatchSeconds: NotRequired[int]
     Changes: NotRequired[list[str]]
     UndoIndex: NotRequired[int]
     UndoID: NotRequired[str]

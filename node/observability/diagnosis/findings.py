@@ -15,6 +15,8 @@ from raftstate.model.values.pod_identity import Account, with_display_names
 from raftstate.model.values.wording import join_names
 from raftstate.model.wire import Wire
 
+NOT_BLOCKED = "nothing is blocking"
+"""How the text of a path begins if everything on it was verified."""
 NOTHING = "nothing"
 CAUSES = {
     NOTHING: 0, "not-registered": 10, "agent": 11, "sidecar": 12, "upstream": 13, "route": 14, "unhealthy": 15,

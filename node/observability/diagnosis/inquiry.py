@@ -101,6 +101,8 @@ class IngressInquiry:
 
     collector: Collector
     diagnosis: Diagnosis
+    called: dict[str, set[str]] = field(default_factory=dict)
+    """By gateway: the services behind it that were examined, and that nothing blocks."""
 
     @classmethod
     async def start(cls, collector: Collector) -> IngressInquiry:
@@ -121,6 +123,8 @@ class IngressInquiry:
         name, port = split_port_reference(service)
         collector = PathCollector(self.collector, End(gateway), End(name, port=port), request)
         answer = explain(self.diagnosis, await collector.collect(includes_clients=False, sent_target=sent))
+        if answer.called:
+            self.called.setdefault(gateway, set()).update(answer.called)
         return await _with_external_authz(self.collector, self.diagnosis, answer)
 
     def reason(self, finding: Finding | ObjectState) -> Reason:

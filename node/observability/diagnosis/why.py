@@ -14,7 +14,7 @@ from node.observability.diagnosis.catalog.names import INTENTION_NAMES_INSTANCE,
 from node.observability.diagnosis.declared import LISTENER, object_id
 from node.observability.diagnosis.engine import Diagnosis, trace
 from node.observability.diagnosis.evidence import Decision, Evidence
-from node.observability.diagnosis.findings import NOTE, NOTHING, WARNING, Finding, Reason
+from node.observability.diagnosis.findings import NOT_BLOCKED, NOTE, NOTHING, WARNING, Finding, Reason
 from node.observability.diagnosis.hops import failing_calls
 from node.observability.diagnosis.instances import InstanceStatus
 from node.observability.diagnosis.path import Path
@@ -54,6 +54,8 @@ class Answer:
     """If nothing does: other calls between the two services that keep failing."""
     remarks: Sequence[str] = ()
     """What no probe shows, such as dropped UDP datagrams, misleading names, injected faults and empty subsets."""
+    called: Sequence[str] = ()
+    """If nothing blocks them: the services that the calls may reach."""
 
 
 def explain(diagnosis: Diagnosis, path: Path) -> Answer:
@@ -102,7 +104,14 @@ def _explain(diagnosis: Diagnosis, path: Path) -> Answer:
         return Answer(path, Reason(NOTHING, conclusion(subject, (), "", detail, is_verified=False)))
     gates = [*_gates(diagnosis, path), *path.gates]
     other_failure = _other_failure(diagnosis, path)
-    return Answer(path, Reason(NOTHING, _success_text(diagnosis, path, gates, other_failure)), gates, other_failure)
+    reason = Reason(NOTHING, _success_text(diagnosis, path, gates, other_failure))
+    return Answer(path, reason, gates, other_failure, called=sorted(_reached_services(diagnosis.evidence, path)))
+
+
+def _reached_services(evidence: Evidence, path: Path) -> set[str]:
+    if path.request is not None:
+        return path.called_services
+    return path.called_services | evidence.routing.reachable("", [path.destination])  # by any of the router's routes
 
 
 def reason_for(diagnosis: Diagnosis, finding: Finding, path: Path | None = None) -> Reason:
@@ -164,9 +173,7 @@ def _on_path(diagnosis: Diagnosis, path: Path) -> Iterator[Finding]:
     """Yield the findings that break the calls: from the path's own checks, and those of ``lictor status``."""
     evidence = diagnosis.evidence
     yield from rules.blockers(evidence, path)
-    services = path.called_services
-    if path.request is None:  # it may take any of the router's routes
-        services |= evidence.routing.reachable("", [path.destination])
+    services = _reached_services(evidence, path)
     # The path's own checks have found that this port and this instance are allowed.
     reported = [
         item for item in _between(diagnosis, path.source, services) if item.case not in (Case.PORTS, Case.INSTANCE)
@@ -321,7 +328,7 @@ def conclusion(
 ) -> str:
     """Describe a path on which no problem was found, without claiming more than was verified."""
     unverified = ", ".join(dict.fromkeys(gates))
-    verdict = "no problem was found for" if unverified or other_failure or not is_verified else "nothing is blocking"
+    verdict = "no problem was found for" if unverified or other_failure or not is_verified else NOT_BLOCKED
     text = f"{verdict} {subject}{detail and ': '}{detail}"
     if unverified:
         text += f". These depend on the client and are not verified: {unverified}"

@@ -8,7 +8,7 @@ import math
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import pairwise
-from operator import add
+from operator import add, mul
 from typing import Annotated
 
 import msgspec
@@ -56,6 +56,17 @@ class Histogram(Wire, frozen=True):
     def total(self) -> int:
         """The number of calls."""
         return sum(self.counts)
+
+    @property
+    def total_s(self) -> float:
+        """The sum of the latencies."""
+        return sum(map(mul, self.counts, _MIDDLES_MS[self.first :], strict=False)) / 1000
+
+    def latencies(self) -> Iterator[tuple[float, int]]:
+        """Yield the middle of each bucket that has calls, in seconds, and their number."""
+        for middle_ms, count in zip(_MIDDLES_MS[self.first :], self.counts, strict=False):
+            if count > 0:
+                yield middle_ms / 1000, count
 
     def plus(self, other: Histogram) -> Histogram:
         """Return the sum of both."""

@@ -106,6 +106,7 @@ class LocalBackend:
             reports.GetTokenUsers: self.mesh.token_users,
             reports.GetRouteTraffic: self.mesh.routes,
             reports.GetHistory: self.mesh.history,
+            reports.GetWaits: self.mesh.waits,
             reports.GetBreakdown: self.mesh.breakdown,
             reports.ReportCalls: self.mesh.record_calls,
             reports.ReadTap: self.mesh.tap,

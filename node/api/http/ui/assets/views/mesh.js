@@ -46,7 +46,7 @@ export async function show(page) {
   const nothing = h("div", {});
   const breadcrumbs = h("p", { class: "crumbs" });
   const truncationNote = h("p", { class: "crumbs faint" });
-  const legend = h("p", { class: "legend faint" }, "Lines show calls per second, p99 latency, and errors if there are any. For TCP, they show open connections and bytes.");
+  const legend = h("p", { class: "legend faint" }, "Lines show calls per second, p99 latency, and errors if there are any. For TCP, they also show open connections and bytes.");
   const idle = idleLists();
   const leaving = egressTable();
   const names = h("datalist", { id: uid("names") });
