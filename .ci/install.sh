@@ -61,6 +61,7 @@ finish_installing_programs() {
 install_debian_programs() {
     can_use_apt || return 0
     local servers=(dnsmasq-base etcd-server haproxy nats-server nginx-light pebble postgresql prometheus redis-server)
+    servers+=(mariadb-server)
     local clients=(bind9-dnsutils chromium-headless-shell curl etcd-client nghttp2-client postgresql-client redis-tools)
     local tools=(containernetworking-plugins faketime golang-go iproute2 iptables mmdebstrap nftables rpm)
     apt_install "${servers[@]}" "${clients[@]}" "${tools[@]}"
@@ -83,7 +84,7 @@ unpack_kubernetes_runtime() (
 
 # Debian starts these on installation, but the tests start their own.
 stop_debian_services() {
-    for name in etcd nats-server redis-server postgresql haproxy nginx prometheus prometheus-node-exporter; do
+    for name in etcd mariadb nats-server redis-server postgresql haproxy nginx prometheus prometheus-node-exporter; do
         service "$name" stop >/dev/null 2>&1 || true
     done
 }

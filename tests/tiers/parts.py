@@ -67,6 +67,7 @@ SEARCH = (
     Part("new-cluster-seeds", command="python -m tests.simulation.cluster search --minutes 8"),
     Part("new-view-seeds", command="python -m tests.simulation.views --seeds 100"),
     Part("new-fleet-seeds", command="python -m tests.simulation.fleet search --seeds 3000"),
+    Part("new-slowness-seeds", command='python -m tests.support.slowness --seeds 20 --start "$(date +%s)"'),
     Part("new-transfer-seeds", command=f"{_TRANSFERS} --seeds 3000 && {_TRANSFERS} --seeds 500 --envoy"),
     Part("new-api-seeds", command=f'{_API} --seeds 300 --start "$(date +%s)"'),
     Part("new-life-seeds", command=f'{_LIFE} --seeds 200 --start "$(date +%s)"'),

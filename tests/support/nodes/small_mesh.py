@@ -150,13 +150,13 @@ class SmallMesh:
         except aiohttp.ClientError:
             return 0
 
-    def keep_sending(self, path: str = "/cart", *, via: str = "edge", **headers: str) -> None:
+    def keep_sending(self, path: str = "/cart", *, via: str = "edge", pause_s: float = 0.05, **headers: str) -> None:
         """Repeat a request until the test ends."""
 
         async def send() -> None:
             while True:
                 await self.get(path, via=via, **headers)
-                await asyncio.sleep(0.05)
+                await asyncio.sleep(pause_s)
 
         async def end() -> None:
             task.cancel()
