@@ -20,5 +20,5 @@ A proxy never asks the servers. Its agent sends it certificates, intentions, rou
 stays in use.
 
 mypyc compiles the modules that run for every call (``packaging/compiled_modules.txt``). ``CONTRIBUTING.md`` lists the
-restrictions on them, and ``docs/architecture.md`` has the job of each folder.
+restrictions on them, and ``docs/architecture.md`` has a map of the folders.
 """

@@ -1,6 +1,16 @@
 """Renames a node: its catalog rows move to the new name, and its certificate is reissued.
 
 The catalog identifies a host by its node ID. The node keeps its old name until the catalog accepts the new one.
+
+Hostnames change, and containers are recreated on existing volumes. A node identified by name would bootstrap an
+empty cluster next to its own data, so a node always adopts its data directory, and the catalog identifies it by node
+ID.
+
+- A rename is a single Raft write. Deregistering the node and registering it again would destroy the node's sessions
+  and their locked keys.
+- A server's certificate keeps its Raft ID, because votes and logs refer to it.
+- A client's certificate contains its name, which determines its permissions. It keeps the old name until it gets a
+  certificate for the new one. That name must be unused, so a stolen certificate cannot take over another node.
 """
 
 import asyncio

@@ -10,6 +10,10 @@ path     the network between the two sides, as the session's statistics show it 
 
 The framing follows the published yamux specification in spirit (stream windows, half-close, go-away, ping) and
 adds accept and refuse, so that a stream that was not admitted can be tried on another instance.
+
+A sidecar that refuses or resets a stream sends a code and a message. If an intention or an injected fault is the
+reason, it also sends a *cause*, such as ``exact-intention``. The caller's proxy reports that cause, so a diagnosis
+needs neither the message nor a report from the destination's cluster.
 """
 
 ALPN = "lictor-mux/5"

@@ -8,6 +8,9 @@ at a mesh gateway in front of a slow link.
 
 Windows stay small for nearby peers. On loopback, 512 KiB instead of 2 MiB cut the latency of short calls during a
 bulk transfer from 7.9 to 1.9 ms, and cost the transfer 8 % more CPU per byte.
+
+Waiting for more than the first window would cost a distant peer a round trip. So if memory is plentiful, both sides
+grant a distant peer more, counted credit when the stream opens.
 """
 
 from collections.abc import Callable

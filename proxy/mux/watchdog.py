@@ -2,6 +2,10 @@
 
 A stall is only a suspicion, because the peer may be paused, or the PING may be queued behind a large transfer. The
 watchdog therefore reports it and ends nothing. Only the session's keepalive closes a session.
+
+Suppose that ``api`` sends no response for several seconds. Either the application is slow, or the path to it is
+dead. To find out which, the sidecar of ``web`` pings the sidecar of ``api``. If the ping gets no response either,
+new calls go to other instances. Calls in flight are left open, so they survive a short pause.
 """
 
 import asyncio

@@ -6,6 +6,8 @@ asyncio keeps its timers, callbacks, signals and transports. The sockets of the 
 
 Only public names of asyncio are overridden. Anything that asyncio schedules in other ways is either scheduled outside
 the wait, or interrupts it through asyncio's self-pipe (signals, other threads).
+
+Dropping asyncio entirely would save only microseconds more.
 """
 
 import asyncio

@@ -12,6 +12,10 @@ So a process holds at most the limit, and one smallest window and one small read
 counted in advance, and a stream that fills it beyond the limit is dropped.
 
 An eighth of the limit is divided equally among the sidecars. None of this restricts a sidecar within its reserve.
+
+Suppose that the sidecar of ``api`` has granted 1 MiB on each of 1,000 streams, and ``api`` stops reading. The
+sidecar's buffers are still empty, but it has promised to accept 1,000 MiB. If it counted only its buffers, it would
+notice too late that its memory is running out, and would have to reset calls.
 """
 
 from typing import Final

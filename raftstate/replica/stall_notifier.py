@@ -2,6 +2,9 @@
 
 The event loop leaves a new plan in each heartbeat interval, and the thread carries out one that was not replaced in
 time. They share nothing else. The thread needs the GIL, so a long call that holds it counts as a freeze.
+
+Notices travel on a separate connection, with the TLS application protocol (ALPN) ``lictor-stall-notices/1``. A
+server that does not select that protocol neither gets nor sends notices.
 """
 
 import asyncio

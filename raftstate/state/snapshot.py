@@ -4,6 +4,13 @@ Format 2 is a sequence of MessagePack chunks: ``["lictor-state", {"format", "ind
 ``[table, [row, …]]`` for each table in order, with up to `CHUNK_BYTES` of rows per chunk (or one larger row), then
 ``["end", {"rows": count}]``. A row is in its table's packed form. Format 1 can still be read. Its deduplication table
 (``requests``) has no command fingerprints.
+
+A snapshot must show the state at one index, while writes continue. Suppose that a write replaces a key that the
+snapshot has not reached yet. The write saves the old row, and the snapshot later uses that saved row. Rows are
+immutable, so nothing has to be copied. The snapshot runs in short slices between other work.
+
+The usual alternative is to fork the process. That is unsafe with threads, can double memory use, and pauses the
+event loop.
 """
 
 from collections.abc import Callable, Iterator

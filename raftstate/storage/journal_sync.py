@@ -10,6 +10,12 @@ no request has arrived since the last sync, and the caller allows it.
 
 Servers keep the kernel's default time slice. On a busy host, one of 0.5 ms gives a single client about 10% more
 writes, but concurrent clients about 10% fewer.
+
+A follower with clients does not sync on the event loop, because they would lose 75% of their read throughput.
+
+If a fast disk suddenly hangs during a sync on the event loop, that follower stops responding. Pre-vote keeps it from
+starting an election afterwards. If this happens to all followers, the leader may step down, but it could not have
+committed anything anyway.
 """
 
 import asyncio

@@ -5,6 +5,21 @@ is behind this agent. The last test covers VMs that were reverted with their mem
 
 Nothing is reset without a consistent read, whose index all later results must reflect. So a follower that lags, or a
 leader that was replaced, cannot take the agent back in time.
+
+In a new incarnation, this happens to whatever keeps an index or a position:
+
+- The lowest index that an agent's stale reads accept: It becomes the leader's index.
+- Cached queries, large results and token lookups: They are dropped. The last known permissions are kept for an
+  outage.
+- Views, and with them DNS and ``?cached``: They subscribe again for all rows, and serve the old ones until then.
+- The caches on disk: They follow the views. After a restart, a file yields to any server that has a leader.
+- Anti-entropy: It forgets its last write and its rejections, and compares all rows.
+- Blocking queries, also those of the web UI and the Kubernetes sync: They return. One that arrives later with a lost
+  index returns soon.
+- Proxies' streams, xDS and leaf certificates: They follow the views. The agent numbers their versions itself.
+- The cluster's settings, node CAs and external checks: Their versions are only compared for equality.
+- Replication from another datacenter: It trusts an index only on the connection that has returned it.
+- Watches on other datacenters and peers: For a result that seems older, they ask that cluster's leader.
 """
 
 import asyncio

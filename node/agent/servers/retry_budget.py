@@ -1,4 +1,12 @@
-"""Limits an agent's retries, so that they cannot keep overloaded servers overloaded. Pure: the time is passed in."""
+"""Limits an agent's retries, so that they cannot keep overloaded servers overloaded. Pure: the time is passed in.
+
+Suppose that a server is slow for ten seconds. If all agents then retried their requests, or moved to the next
+server, that extra load could keep the servers overloaded long after the cause has gone.
+
+So each agent limits its retries, and paces its requests after a reconnect. It leaves a slow server only if a test
+shows that another server responds. Session TTLs do not run while the leader is stalled, so an overload does not
+release locks.
+"""
 
 from proxy.limits.token_bucket import TokenBucket
 

@@ -1,4 +1,12 @@
-"""Opens and ends the configuration streams of this node's sidecars: one for each sidecar and instance."""
+"""Opens and ends the configuration streams of this node's sidecars: one for each sidecar and instance.
+
+A sidecar binds its ports first, so the catalog advertises only open ports. It then sends its registration to the
+agent. The response never ends: it is the sidecar's configuration stream. When the stream closes, the agent marks the
+sidecar critical at once.
+
+The agent allows one stream per sidecar. If you start the same sidecar twice, the second is rejected, and the first
+keeps running.
+"""
 
 import asyncio
 import logging

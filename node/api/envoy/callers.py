@@ -7,6 +7,9 @@ certificate, and all chains use the same RBAC.
 
 The listener's version encodes the chains' generations, so that an agent's restart drains nothing needlessly. A
 chain's rules must not grow with the number of callers, because listeners are sent in full.
+
+Envoy's internal listeners could select a chain by the verified identity instead, but they would relay every byte
+twice and hide the certificate from HTTP filters.
 """
 
 import base64

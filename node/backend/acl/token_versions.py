@@ -3,6 +3,8 @@
 That copy may be outdated. So a request records the version of each token that it looks up, and sends the versions
 with its calls to the leader. If one differs from the leader's, the leader executes nothing and raises
 `OutdatedToken`. The request then runs again, with the leader's tokens. An unchanged token costs no round trip.
+
+The leader cannot simply repeat the checks, because it does not see those of HTTP routes and filters.
 """
 
 import time

@@ -2,6 +2,12 @@
 
 Whether a page ends at a row depends on that row's content. So a change to a result changes only the pages around it,
 and every server cuts the same rows into the same pages.
+
+Suppose that an agent has read 2,000 instances, and one of them changes. The result is cut into about 20 pages of
+about a hundred rows. With its next read, the agent sends a digest of each page that it has. The server sends back
+only the page that differs.
+
+The server remembers nothing about the agent, so this also works after a failover.
 """
 
 import asyncio

@@ -9,6 +9,8 @@ Hosts that share an ``encrypt`` key derive their own tokens from that key.
 Host and server prove to each other that they know the secret, and bind the proofs to the server's TLS certificate
 (like ``tls-server-end-point`` in RFC 5929). The secret itself is never sent, and a man in the middle has a different
 certificate, so it cannot relay either proof.
+
+Pinning the CA in the token instead would make tokens longer, and a rotation would break them.
 """
 
 import base64

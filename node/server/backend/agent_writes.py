@@ -1,4 +1,13 @@
-"""Authorizes the writes of client agents and of other datacenters, on the leader and against its state."""
+"""Authorizes the writes of client agents and of other datacenters, on the leader and against its state.
+
+Suppose that a client deregisters the instance ``web-1``. The permission that it needs depends on the service under
+which ``web-1`` is stored. The agent would need a round trip to read that row. So it sends catalog and session writes
+to the leader unchecked, with a digest of the token's rules and of the agent's default policy.
+
+The leader applies the write if it has the same digest, and if the token permits the write without the node's own
+permissions. Otherwise the leader does nothing, and the agent reads the rows and decides. So a denial always comes
+from the node that received the request, with one error text and one audit record.
+"""
 
 from collections.abc import Awaitable, Callable
 from typing import Any

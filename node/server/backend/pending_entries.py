@@ -2,6 +2,9 @@
 
 Entries are checked against the stored ones. So a write waits for each pending write that could change its verdict, or
 whose verdict it could change. All other writes go into the log together, and share a commit.
+
+A batch waits for all writes of entries. So does every write while a gateway has more than four listeners, because
+its size depends on all entries.
 """
 
 import asyncio

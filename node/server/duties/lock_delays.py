@@ -2,6 +2,9 @@
 
 Every server counts from when it has applied the end of the session, on its monotonic clock. That is never before the
 commit, so a delay is never too short. An election does not start it again.
+
+Comparing the timestamps of log entries would be wrong. An entry may commit long after its timestamp was set, and the
+next leader's clock may differ.
 """
 
 import asyncio

@@ -1,4 +1,9 @@
-"""One server's reports of what proxies have applied, and their comparison with its state."""
+"""One server's reports of what proxies have applied, and their comparison with its state.
+
+A reported index must not exceed the view's current one, or it is from before a restore. Digests of the rows would
+need no such rule. But an old report would match again after an allow was added and deleted, while the proxy still
+had the allow.
+"""
 
 import asyncio
 from collections.abc import Callable

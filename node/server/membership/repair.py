@@ -2,6 +2,9 @@
 
 It changes nothing until the other servers have a leader without it, which proves that they have every committed
 write. Until then its files may be the most complete copy. It then rejoins as after a lost disk (`rejoin.py`).
+
+Copying the whole state is slower than fetching only the damaged entries, but needs no second recovery protocol. If
+another server is being repaired, the repair waits for at most 10 minutes.
 """
 
 import asyncio

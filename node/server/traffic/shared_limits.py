@@ -1,4 +1,9 @@
-"""Divides shared rate limits among sidecars or gateways. Runs on the leader, which tracks the demand at each."""
+"""Divides shared rate limits among sidecars or gateways. Runs on the leader, which tracks the demand at each.
+
+Suppose that two gateways enforce one limit of 100 requests per second, and a client sends 300 to the first and 100
+to the second. The gateways report that demand to the leader, which assigns shares in proportion: about 75 and 25.
+Each gateway then decides locally, so no request waits for a rate limit service.
+"""
 
 import asyncio
 

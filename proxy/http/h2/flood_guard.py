@@ -1,4 +1,11 @@
-"""Detects HTTP/2 floods: rapid resets, and frames that carry no headers or data. Performs no I/O."""
+"""Detects HTTP/2 floods: rapid resets, and frames that carry no headers or data. Performs no I/O.
+
+Many clients share one connection to an instance, so one client's cancellations must not look like a rapid reset
+attack (CVE-2023-44487). Both proxies therefore move new calls to another connection before they could reach the
+limit of a sidecar, or that of nghttp2 and Node.js. Other callers, such as Envoy, do not. For them, the destination
+forgives 100 resets a second. Beyond that, it lets the open streams finish and refuses new ones, unless a stream was
+reset as soon as it was opened.
+"""
 
 from typing import Final
 
