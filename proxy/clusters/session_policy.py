@@ -7,6 +7,9 @@ spreading  Calls get more sessions only on evidence about the path, never becaus
            a host share one :class:`HandshakeBudget` for that.
 replacing  A silent session may be a dead connection, which only a handshake can tell. Unless the kernel reports that
            the path has timed out, handshakes that turn out to be useless are rationed.
+
+Each caller has only one handshake with a busy peer in progress. If that handshake times out, the next gets a longer
+timeout, so that it can reach the front of the peer's queue.
 """
 
 from collections.abc import Callable
