@@ -14,6 +14,9 @@ adds accept and refuse, so that a stream that was not admitted can be tried on a
 A sidecar that refuses or resets a stream sends a code and a message. If an intention or an injected fault is the
 reason, it also sends a *cause*, such as ``exact-intention``. The caller's proxy reports that cause, so a diagnosis
 needs neither the message nor a report from the destination's cluster.
+
+Streams also share system calls. The frames of all streams that have data at one moment are sent in one TLS record,
+with one write.
 """
 
 ALPN = "lictor-mux/5"

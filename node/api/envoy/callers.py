@@ -10,6 +10,8 @@ chain's rules must not grow with the number of callers, because listeners are se
 
 Envoy's internal listeners could select a chain by the verified identity instead, but they would relay every byte
 twice and hide the certificate from HTTP filters.
+
+A gateway that routes by SNI needs that field itself, so callers behind one use the catch-all chain.
 """
 
 import base64

@@ -1,4 +1,7 @@
-"""The leader records a recovery or a restore in the state, and then watches for the servers that it has replaced."""
+"""The leader records a recovery or a restore in the state, and then watches for the servers that it has replaced.
+
+It keeps checking those servers for 30 days, and ``lictor status`` reports ``two-leaders`` if they elect a leader.
+"""
 
 import asyncio
 import logging
