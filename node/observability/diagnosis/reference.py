@@ -95,16 +95,24 @@ def _remedy(code: Code) -> str:
     return "; ".join(filter(None, (code.usual_remedy, code.next_step)))
 
 
+def _rows(codes: list[Code], *, with_exit_codes: bool) -> Iterator[str]:
+    """Yield a row for each cause and severity."""
+    names: dict[tuple[str, str], list[str]] = {}
+    for code in codes:
+        cause = f"`{code.cause}`" if code.cause else "varies"
+        if with_exit_codes:
+            cause += f", exit code {CAUSES[code.cause]}"
+        names.setdefault((cause, code.severity.label), []).append(f"`{code.id}`")
+    for (cause, severity), group in sorted(names.items()):
+        yield f"| {cause} | {severity} | {', '.join(group)} |"
+
+
 def codes_page() -> str:
     """Return ``docs/reference/findings.md``."""
     lines = [_PAGE]
     for module, codes in _sections():
-        lines += (f"## {SECTIONS[module]}", "", "| Code | Severity | `Cause` |", "|---|---|---|")
-        for code in codes:
-            cause = f"`{code.cause}`" if code.cause else "varies"
-            cause += f", exit code {CAUSES[code.cause]}" if module is paths else ""
-            lines.append(f"| `{code.id}` | {code.severity.label} | {cause} |")
-        lines.append("")
+        lines += (f"## {SECTIONS[module]}", "", "| `Cause` | Severity | Codes |", "|---|---|---|")
+        lines += (*_rows(codes, with_exit_codes=module is paths), "")
     return "\n".join(lines)
 
 

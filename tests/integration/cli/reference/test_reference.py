@@ -28,9 +28,10 @@ def test_the_reference_has_one_line_for_each_command() -> None:
     assert lines == [(name, command.summary) for name, command in COMMANDS.items()]
 
 
-def test_the_reference_has_one_row_for_each_finding() -> None:
-    rows = re.findall(r"^\| `([^`]+)` \| (\w+) \|", PAGES["findings.md"](), re.MULTILINE)
-    assert rows == [(code.id, code.severity.label) for code in all_codes()]
+def test_the_reference_has_each_finding_once_with_its_cause_and_severity() -> None:
+    rows = re.findall(r"^\| `?([\w-]+)[^|]* \| (\w+) \| (`.+`) \|$", PAGES["findings.md"](), re.MULTILINE)
+    listed = [(name.strip("`"), cause, severity) for cause, severity, names in rows for name in names.split(", ")]
+    assert sorted(listed) == sorted((code.id, code.cause or "varies", code.severity.label) for code in all_codes())
 
 
 def test_no_flag_is_described_only_by_a_configuration_key() -> None:
