@@ -5,7 +5,15 @@ result of that handshake (identity, revocation, trust, validity) is therefore ch
 handshake. No session outlives the TLS material that created it, or a change of revocations.
 
 Sources: RFC 8446, sections 2.2, 4.6.1 (lifetime of the keying material) and C.4 (a ticket is used once).
-``docs/design/identity.md`` describes what OpenSSL and Envoy do, and has measurements.
+``docs/design/identity.md`` describes what OpenSSL and Envoy do.
+
+Three other ways to speed up handshakes are not used:
+
+- TLS early data is disabled, because an attacker can replay it.
+- Callers cannot resume a session with Lictor's Envoy sidecars. Those are configured to issue no session tickets,
+  because Envoy cannot check a caller's expiry on resumption.
+- Lictor opens no connections in advance to other proxies, such as Envoy. For a TCP service, that proxy would pass
+  each unused connection on to the application.
 """
 
 import ssl

@@ -11,6 +11,14 @@ bulk transfer from 7.9 to 1.9 ms, and cost the transfer 8 % more CPU per byte.
 
 Waiting for more than the first window would cost a distant peer a round trip. So if memory is plentiful, both sides
 grant a distant peer more, counted credit when the stream opens.
+
+These attempts to speed up a bulk transfer were measured and rejected:
+
+- Reads below 256 KiB, batched record writes, a dedicated connection per bulk stream: No gain.
+- Decrypting into a reused buffer: No gain, and the consumer may keep a reference.
+- Taking each record from OpenSSL at once, and sending all with ``writev``: At most 5%, which is within the noise.
+- A 2 MiB window for nearby peers: 4% less CPU, but short calls in the same session wait four times as long.
+- TLS directly on the socket: Two reads and a write per record slow small requests.
 """
 
 from collections.abc import Callable

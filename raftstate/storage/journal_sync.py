@@ -16,6 +16,14 @@ A follower with clients does not sync on the event loop, because they would lose
 If a fast disk suddenly hangs during a sync on the event loop, that follower stops responding. Pre-vote keeps it from
 starting an election afterwards. If this happens to all followers, the leader may step down, but it could not have
 committed anything anyway.
+
+These alternatives were rejected:
+
+- Syncing on the leader's event loop: One disk stall would cause an election.
+- io_uring: Many containers forbid it; no maintained binding.
+- A GIL-free thread or separate process: Wakeups cost 40 to 60 µs more.
+- Writing zeros, ``RWF_DSYNC``, ``O_DSYNC``, ``O_DIRECT``: No measurable difference.
+- Delaying the leader's sync to batch: Every write then needs both followers.
 """
 
 import asyncio
