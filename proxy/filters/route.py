@@ -34,7 +34,7 @@ _CONFLICT: Final = LocalReply(
     400,
     BAD_REQUEST,
     "the path is another spelling of a route's path, and the two routes have conflicting access rules: spell it as "
-    "the route does, or give it a rule with an exact path",
+    "the route does, or give it an exact match",
 )
 _SKIPS_RULE: Final = LocalReply(
     400,

@@ -120,7 +120,8 @@ class _Forwarding(NamedTuple):
         exact = other.route.match.path_exact
         is_exempt = bool(exact) and exact != self.route.match.path_exact
         shares_hosts = covers(self.host, other.host) or covers(other.host, self.host)
-        return shares_hosts and not is_exempt and bool(other.service) and self.service in ("", other.service)
+        shares_service = bool(other.service) and name_key(self.service) in ("", name_key(other.service))
+        return shares_hosts and shares_service and not is_exempt
 
     @property
     def selector(self) -> tuple[_Place, str, Match]:

@@ -19,7 +19,7 @@ from raftstate.model.proxy.path_patterns import escaped
 from raftstate.model.proxy.plan import Match
 from raftstate.model.values.regex import compile_regex
 
-GATEWAY_EXCEPTION = "to exempt a spelling, add a rule that matches exactly its path and method"
+GATEWAY_EXCEPTION = "to exempt a spelling, add an exact match for its path and method to the less specific rule"
 NESTING_MAX = 20
 """A group that is nested more deeply gets the endings only as a whole."""
 

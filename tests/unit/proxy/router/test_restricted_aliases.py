@@ -66,6 +66,7 @@ def outcome(routing: Routing, path: str, method: str = "GET", host: str = "shop"
     [
         ("exact", "/users/export", "/users/Export /users/export/ /users/export.json", "/users/exports"),
         ("prefix", "/admin/", "/ADMIN/keys /admin /admin.json", "/administrator"),
+        ("prefix", "/Admin", "/admin/keys /ADMINS", "/adm"),
         ("regex", "/orders/[0-9]+/", "/Orders/1/ /orders/1 /orders/1.json", "/orders/1/a"),
     ],
 )
@@ -96,6 +97,12 @@ def test_exact_and_more_specific_rules_and_other_services_are_exceptions() -> No
     assert [outcome(routing, path) for path in ("/app.css", "/app/open/A.PNG", "/app.js")] == ["open", "open", "jwt"]
     routing = routing_of(plan_of(*rules, rule("prefix", "/", service="static")))
     assert outcome(routing, "/app.js") == "open"
+
+
+@pytest.mark.parametrize("service", [{"Name": "API"}, {"Name": "api", "Port": "http"}])
+def test_another_name_for_the_same_service_is_no_exception(service: dict[str, str]) -> None:
+    routing = routing_of(plan_of(rule("prefix", "/app/", JWT), OPEN | {"Services": [service]}))
+    assert outcome(routing, "/App/x") == "jwt"
 
 
 def test_an_earlier_regex_of_the_same_length_is_more_specific() -> None:
