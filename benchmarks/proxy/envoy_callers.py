@@ -76,7 +76,8 @@ def _source(name: str, denied_path: str) -> dict[str, Any]:
     return {"Name": name, "Permissions": rules("deny", PathPrefix=denied_path)}
 
 
-def _register(api: Api, name: str, port: int) -> None:
+def register_caller(api: Api, name: str, port: int) -> None:
+    """Register the sidecar of a caller's only instance."""
     proxy = {"DestinationServiceName": name, "DestinationServiceID": f"{name}-1"}
     service = {"Kind": "connect-proxy", "Service": f"{name}-sidecar-proxy", "Port": port, "Proxy": proxy}
     api.put("/v1/catalog/register", {"Node": "callers", "Address": "127.0.0.9", "Service": service})
@@ -97,7 +98,7 @@ def measure(count: int, program: Sequence[str], home: Path) -> dict[str, float]:
         api.put("/v1/agent/service/register", {"Name": "site", "Port": app})
         others = [f"caller-{number}" for number in range(count - 1)]
         for number, name in enumerate([*others, "web"]):
-            _register(api, name, 30000 + number)
+            register_caller(api, name, 30000 + number)
         flags = ["-http-addr", agent, "-sidecar-for", "site", "-public-port", str(port)]
         command = [*program, "connect", "envoy", *flags, "--", "--concurrency", str(THREADS)]
         caller = Sidecars(api, home, {"envoy": port}).callers("web")["envoy"]

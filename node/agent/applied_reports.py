@@ -171,7 +171,8 @@ def _running_row(sidecar_id: str, feed: SidecarFeed, now: float) -> AppliedProxy
         destinations=_destinations(inputs.views),
         leaf_root=inputs.leaf_root,
         default_allow=inputs.default_allow,
-        doubt=Reason.LONG_DRAIN if feed.may_drain_long else next(iter(rivals), None),
+        doubt=next(iter(rivals), Reason.LONG_DRAIN if feed.envoy_doubt else None),
+        detail="" if rivals else feed.envoy_doubt,
     )
 
 

@@ -1,6 +1,6 @@
 """Why a proxy has not confirmed a change, for people."""
 
-from node.backend.protocol.enforcement_rpcs import ProxyProblem, Reason
+from node.backend.protocol.enforcement_rpcs import EnvoyDoubt, ProxyProblem, Reason
 
 EXPLANATIONS = {
     Reason.UNCONFIRMED: "the agent has not confirmed the change",
@@ -27,8 +27,19 @@ _OF_REMOVED = {
     Reason.AGENT_FAILED: "the proxy has left the catalog, and still accepts calls with its previous rules: stop it",
     Reason.OTHER_PROXY: "the proxy has left the catalog, and open calls keep its previous rules until DrainTimeout",
 }
+_SHORT_DRAIN = "start Envoy with --drain-time-s 1 --config-yaml 'node: {metadata: {lictor.short_drain: true}}'"
+_FIRST_BYTE = "a denied instance can read from a TCP application until it sends something"
+_ENVOY_DOUBTS: dict[str, str] = {
+    EnvoyDoubt.CUSTOM_FILTERS: f"with filters in envoy_public_listener_json, {_FIRST_BYTE}; deny its whole service",
+    EnvoyDoubt.OLD_BOOTSTRAP: f"{_FIRST_BYTE}; restart a supported Envoy with a new bootstrap (lictor connect envoy)",
+    EnvoyDoubt.HTTP_STREAMS: f"Envoy cannot close an open HTTP stream before its drain time ends; {_SHORT_DRAIN}",
+    EnvoyDoubt.CONNECTIONS: f"this Envoy may keep open connections until its drain time ends; {_SHORT_DRAIN}",
+    EnvoyDoubt.UPSTREAM_CALLS: f"Envoy may keep its calls to upstreams until its drain time ends; {_SHORT_DRAIN}",
+}
 
 
 def explanation_of(proxy: ProxyProblem) -> str:
     """Return why a proxy has not confirmed."""
+    if proxy.reason is Reason.LONG_DRAIN and proxy.detail in _ENVOY_DOUBTS:
+        return _ENVOY_DOUBTS[proxy.detail]
     return (proxy.is_removed and _OF_REMOVED.get(proxy.reason)) or EXPLANATIONS[proxy.reason]

@@ -11,6 +11,7 @@ import sys
 import time
 from collections import Counter
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -280,6 +281,47 @@ ROLLING_JOB = """
     }
 """
 """A backend that uses ``api`` as its database."""
+FEED_JOB = """
+    job "feed" {
+      update { min_healthy_time = "1s" }
+      group "feed" {
+        network { mode = "bridge" }
+        service {
+          name = "feed"
+          port = "9006"
+          connect {
+            sidecar_service {}
+            WITH_DEFAULT_DRAIN
+          }
+        }
+        task "feed" {
+          driver = "raw_exec"
+          resources { memory = 100 }
+          config {
+            command = "PYTHON"
+            args = ["-I", "HERE/feed.py"]
+          }
+        }
+      }
+    }
+"""
+FEED = """
+import socketserver, time
+class Feed(socketserver.BaseRequestHandler):
+    def handle(self):
+        while self.request.send(b"."):
+            time.sleep(0.1)
+socketserver.ThreadingTCPServer(("127.0.0.1", 9006), Feed).serve_forever()
+"""
+"""A TCP server that only sends."""
+READER = """
+import socket, sys
+connection = socket.create_connection(("127.0.0.1", int(sys.argv[1])))
+while connection.recv(1):
+    print("data", flush=True)
+    if "once" in sys.argv:
+        break
+"""
 CART = (
     "while sleep .2; do api=$(dig +short +time=1 @ADDRESS api.virtual.consul); "
     "echo mesh=$(curl -sm1 http://$api/health) outside=$(curl -sm1 http://ADDRESS:9003/health); done"
@@ -336,6 +378,34 @@ def a_rolling_update_fails_no_request(host: Host, nomad: Callable[..., str], she
     assert counts.keys() == {"old", "new"}
 
 
+def a_denial_ends_a_feed(host: Host, nomad: Callable[..., str], shell: dict[str, str]) -> None:
+    """Deny one of two instances that read from an Envoy with its default drain time, and that send nothing."""
+
+    def reads(port: str) -> bool:
+        return bool(host.run(sys.executable, "-Ic", READER, port, "once", check=False).stdout)
+
+    host.run(*LICTOR, "intentions", "create", "reader", "feed", env=shell)
+    nomad("job", "run", "feed.hcl")
+    readers = {}
+    for port in ("7003", "7004"):
+        upstream = {"DestinationName": "feed", "LocalBindPort": int(port)}
+        sidecar = {"Port": int(port) + 100, "Proxy": {"Upstreams": [upstream]}}
+        reader = {"Name": "reader", "ID": port, "Connect": {"SidecarService": sidecar}}
+        asked(host, "/v1/agent/service/register", "-X", "PUT", "-d", json.dumps(reader))
+        host.start(*LICTOR, "connect", "-sidecar-for", port, env=shell)
+        wait_until(partial(reads, port))
+    for port in ("7003", "7004"):
+        with (output := host.directory / port).open("w") as file:
+            readers[port] = host.start(sys.executable, "-Ic", READER, port, stdout=file)
+        wait_until(output.read_text)
+    denial = host.run(
+        *LICTOR, "intentions", "create", "-deny", "-confirm-within=30s", "reader:7003", "feed", env=shell
+    )
+    assert "Enforced on 1 proxy" in denial.stdout + denial.stderr
+    wait_until(lambda: readers["7003"].poll() is not None)
+    assert (reads("7003"), reads("7004"), readers["7004"].poll()) == (False, True, None)
+
+
 def stays_healthy(host: Host, answers: Path) -> None:
     """Ask for the checks once, and then each second for `HELD_S`; calls are answered to the end."""
     # Nomad's checks of its own agent are critical until their first run, which may come after the deployment.
@@ -381,6 +451,7 @@ def test_nomad_runs_a_job_with_sidecars_exposed_paths_and_gateways() -> None:
         def filled(text: str) -> str:
             for name, value in {
                 "ON_THE_HOST": GATEWAY % "", "ON_THE_BRIDGE": GATEWAY % '"-http-addr", "unix://HERE/http.sock"',
+                "WITH_DEFAULT_DRAIN": SIDECAR.replace('"--drain-time-s", "1", ', ""),
                 "SIDECAR": SIDECAR, "ENVOY": find_binary(""), "PYTHON": sys.executable, "CART": CART,
                 "DEPLOYED_APP": deployed_app.__file__,
                 "ADDRESS": host.address, "TOKEN": TOKEN, "HERE": str(here),
@@ -391,7 +462,8 @@ def test_nomad_runs_a_job_with_sidecars_exposed_paths_and_gateways() -> None:
         def nomad(*words: str, check: bool = True) -> str:
             return host.run(NOMAD, *words, env=shell, cwd=here, check=check).stdout
 
-        for name, text in {"acl.hcl": ACL, "nomad.hcl": AGENT, "job.hcl": JOB, "orders.hcl": ROLLING_JOB}.items():
+        jobs = {"job.hcl": JOB, "orders.hcl": ROLLING_JOB, "feed.hcl": FEED_JOB, "feed.py": FEED}
+        for name, text in {"acl.hcl": ACL, "nomad.hcl": AGENT, **jobs}.items():
             (here / name).write_text(filled(text))
         with (here / "log").open("w") as log:
             options: dict[str, Any] = {"env": shell, "cwd": here, "stdout": log, "stderr": log}
@@ -427,12 +499,13 @@ def test_nomad_runs_a_job_with_sidecars_exposed_paths_and_gateways() -> None:
                 (answers,) = here.glob("a/*/alloc/logs/web.stdout.0")
                 stays_healthy(host, answers)
                 a_rolling_update_fails_no_request(host, nomad, shell)
+                a_denial_ends_a_feed(host, nomad, shell)
             except AssertionError:
                 print((here / "log").read_text()[-8000:])
                 print(*(path.read_text()[-2000:] for path in here.glob("a/*/alloc/logs/connect-*.0")), sep="\n")
                 raise
             finally:
-                for job in ("shop", "orders"):
+                for job in ("shop", "orders", "feed"):
                     nomad("job", "stop", "-detach", "-no-shutdown-delay", job, check=False)
                 states = ("alloc", "status", "-t", "{{range .}}{{.ClientStatus}} {{end}}")
                 wait_until(lambda: not {"pending", "running"} & set(nomad(*states, check=False).split()))

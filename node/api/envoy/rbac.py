@@ -109,18 +109,28 @@ def _fail_closed(intention: Intention, providers: set[str]) -> Intention:
     return msgspec.structs.replace(intention, permissions=permissions, jwt=strict(intention.jwt))
 
 
-def decisions_about(service: str, decided: Iterable[Decision]) -> list[Decision]:
-    """Return the decisions that may apply to a service's instances; all if ``service`` is empty."""
-    return [item for item in decided if _concerns(service, item.source)]
+class DecisionIndex:
+    """Finds the decisions about one service without reading all the others."""
 
+    def __init__(self, decided: Iterable[Decision]) -> None:
+        self._all = list(decided)
+        self._by_service: dict[str, list[Decision]] = {}
+        for item in self._all:
+            self._by_service.setdefault(name_key(item.source[0]), []).append(item)
+        self._wildcard = self._by_service.pop(WILDCARD, [])
 
-def _concerns(service: str, source: Source) -> bool:
-    return not service or name_key(source[0]) in (name_key(service), WILDCARD)
+    def about(self, service: str) -> list[Decision]:
+        """Return the decisions that may apply to a service's instances; all if ``service`` is empty."""
+        if not service:
+            return self._all
+        own = self._by_service.get(name_key(service), [])
+        shadows = tuple(item.source for item in own)
+        return [*own, *(msgspec.structs.replace(item, shadows=shadows) for item in self._wildcard)]
 
 
 def policies_for(service: str, decided: Iterable[Decision], snapshot: Snapshot) -> dict[str, EnvoyConfig]:
     """Return RBAC policies with action ALLOW. If ``service`` is set, return only those for its instances."""
-    decided = decisions_about(service, decided)
+    decided = DecisionIndex(decided).about(service)
     restricted = {item.source for item in decided if item.grant.parts != EVERYTHING.parts}
     shared = _shared_by_spellings(decided, restricted)
     return {
@@ -129,11 +139,7 @@ def policies_for(service: str, decided: Iterable[Decision], snapshot: Snapshot) 
             "principals": [
                 _excluding(
                     principal(item.source, snapshot, any_case=item.source in shared),
-                    [
-                        principal(source, snapshot, any_case=source in restricted)
-                        for source in item.shadows
-                        if _concerns(service, source)
-                    ],
+                    [principal(source, snapshot, any_case=source in restricted) for source in item.shadows],
                 )
             ],
         }

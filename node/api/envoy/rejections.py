@@ -177,6 +177,10 @@ class Rejections:
         deleted = [key for key in self.rejected if key[1] not in resources.get(key[0], {})]
         for key in deleted:
             del self.rejected[key]
+        for key in [
+            key for key in self._accepted if key[1].startswith(types.TCP_ADMISSION) and key[1] not in filters
+        ]:
+            del self._accepted[key]  # these names come and go with the callers
         for url, name in self._listener_blockers:
             listener = name if url == types.LISTENER else types.MESH_LISTENER
             resources[types.LISTENER].pop(listener, None)

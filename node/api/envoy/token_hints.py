@@ -5,6 +5,8 @@ without their JWT requirements. That filter denies nothing. It stores whether th
 manager reads that when it chooses the status.
 """
 
+from collections.abc import Iterable
+
 from msgspec.structs import replace
 
 from node.api.envoy import jwt, rbac, types
@@ -23,10 +25,10 @@ _IS_HINTED: EnvoyConfig = {
 }
 
 
-def filter_config(service: str, access: rbac.Access, snapshot: Snapshot) -> EnvoyConfig:
+def filter_config(service: str, decided: Iterable[rbac.Decision], snapshot: Snapshot) -> EnvoyConfig:
     """Return the filter's configuration for a calling service, or for all if ``service`` is empty."""
-    decided = (replace(item, grant=item.token_hint) for item in rbac.decisions_about(service, access.decisions))
-    rules = {"action": "LOG", "policies": rbac.policies_for(service, decided, snapshot)}
+    hints = (replace(item, grant=item.token_hint) for item in decided)
+    rules = {"action": "LOG", "policies": rbac.policies_for(service, hints, snapshot)}
     return {"@type": types.HTTP_RBAC_TYPE, "rules_stat_prefix": _STAT_PREFIX, "rules": rules}
 
 

@@ -90,6 +90,17 @@ _STATES = {
 }
 
 
+class EnvoyDoubt(StrEnum):
+    """Why a denied call may go on in an Envoy. It is sent as the ``detail`` of `Reason.LONG_DRAIN`."""
+
+    CUSTOM_FILTERS = "custom-filters"
+    OLD_BOOTSTRAP = "old-bootstrap"
+    HTTP_STREAMS = "http-streams"
+    CONNECTIONS = "connections"
+    UPSTREAM_CALLS = "upstream-calls"
+    """Only its own calls to upstreams may go on. Its intentions do not concern those."""
+
+
 class AppliedProxy(msgspec.Struct, frozen=True, array_like=True):
     """What one process of a proxy has applied. For a stopped proxy, it is what the next process starts with."""
 
@@ -110,6 +121,8 @@ class AppliedProxy(msgspec.Struct, frozen=True, array_like=True):
     doubt: Reason | None = None
     """Why open connections may outlast what it has applied. Without ``is_running``, ``OTHER_PROXY`` means that it
     was deregistered, and that the agent has not seen it end."""
+    detail: str = ""
+    """An `EnvoyDoubt`, if ``doubt`` has one. It is text, so that a later release can add values."""
 
 
 class ReportApplied(OperatorRpc[None], frozen=True):
@@ -151,6 +164,8 @@ class ProxyProblem(Wire, frozen=True):
     is_removed: bool = False
     """Whether it has left the catalog, and gets no changes. It is ``AGENT_FAILED`` if its port accepts connections,
     and otherwise ``OTHER_PROXY``."""
+    detail: str = ""
+    """See `AppliedProxy.detail`."""
 
 
 class Enforcement(Wire, frozen=True):
@@ -203,6 +218,7 @@ class ProxyStatus(msgspec.Struct, frozen=True, array_like=True):
     """None if it has confirmed."""
     lag_s: float = 0.0
     has_report: bool = True
+    detail: str = ""
 
 
 class NodeStatus(msgspec.Struct, frozen=True, array_like=True):

@@ -19,6 +19,7 @@ from typing import Any, TextIO
 
 from node.api.client.client import ROUTES, ApiClient
 from node.api.client.errors import Rejected
+from node.api.envoy.types import CALLER_CHECKS
 from node.host.installation import envoy_install_command
 from node.host.paths import exists
 from node.host.temporary import temporary_directory
@@ -229,9 +230,9 @@ class EnvoyRun:
                     await asyncio.sleep(POLL_INTERVAL_S)
 
     async def _active_connections(self, admin: aiohttp.ClientSession) -> int:
-        # Sum listener.<address>.downstream_cx_active for all listeners except the admin listener.
+        # Sum listener.<address>.downstream_cx_active for all listeners except those that Envoy has for itself.
         text = await self._admin_request(admin, "get", "stats?filter=^listener%5C..*downstream_cx_active$")
-        rows = [line.rpartition(": ") for line in text.splitlines()]
+        rows = [line.rpartition(": ") for line in text.splitlines() if CALLER_CHECKS not in line]
         return sum(int(count) for name, _, count in rows if "admin" not in name and count.isdigit())
 
     def _api_with_short_timeout(self) -> ApiClient:

@@ -16,6 +16,7 @@ from node.backend.protocol.enforcement_rpcs import (
     SUBJECTS,
     AppliedProxy,
     CompareApplied,
+    EnvoyDoubt,
     GetEnforcement,
     NodeStatus,
     ProxyStatus,
@@ -144,7 +145,9 @@ class _Comparison:
                 has_report = row.views is not None
                 if not has_report:
                     lag_s = now - report.blank_since.get(row.id, now)
-                statuses.append(ProxyStatus(row.id, row.service, row.is_running, reason, lag_s, has_report))
+                statuses.append(
+                    ProxyStatus(row.id, row.service, row.is_running, reason, lag_s, has_report, row.detail)
+                )
         return tuple(statuses)
 
     def _judge(self, row: AppliedProxy, subjects: frozenset[Subject]) -> tuple[Reason | None, float]:
@@ -158,6 +161,8 @@ class _Comparison:
             return Reason.ALLOWS_BY_DEFAULT, 0.0
         if row.is_running and self._question.leaf_root not in ("", row.leaf_root):
             return row.problem or Reason.OLD_LEAF, 0.0
+        if row.detail == EnvoyDoubt.UPSTREAM_CALLS and subjects <= {Subject.INTENTIONS, Subject.DEFAULT_POLICY}:
+            return None, 0.0
         return row.doubt, 0.0
 
     def _missed_indexes(self, views: dict[str, int], subjects: frozenset[Subject]) -> list[int]:

@@ -176,7 +176,7 @@ class Surveys:
             if reason is not None:
                 lag_s = round(status.lag_s, 1) if status.is_running else 0.0
                 problem = ProxyProblem(verdict.node, status.id, status.service, reason, lag_s, status.has_report)
-                problems.append(replace(problem, is_removed=verdict.is_removed))
+                problems.append(replace(problem, is_removed=verdict.is_removed, detail=status.detail))
         problems.sort(key=lambda problem: (problem.node, problem.id))
         return Enforcement(question.index if has_change else 0, origin, enforced, tuple(problems))
 

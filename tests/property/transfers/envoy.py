@@ -17,13 +17,12 @@ from typing import Any
 from msgspec.structs import replace
 
 from cli.commands.connect.envoy import find_binary
-from node.api.envoy import types
 from node.api.envoy.callers import DEFAULT_CALLER, Caller, CallerChain
-from node.api.envoy.resources import Resources, resources
+from node.api.envoy.resources import resources
 from node.api.envoy.snapshot import Snapshot
-from node.processes.sidecar.envoy_bootstrap import RUNTIME
 from raftstate.model.proxy.sidecar import Endpoint, SidecarUpstream
 from raftstate.model.rows.intention import Intention
+from tests.support.envoy.static import static_bootstrap
 from tests.support.envoy.xds import make_snapshot
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
@@ -57,19 +56,7 @@ class Envoy:
         for protocol in PROTOCOLS:
             chains = [CallerChain(Caller("web", "web-1"), 0), CallerChain(DEFAULT_CALLER, 0)]
             sidecars[protocol] = resources(self._snapshot("site", protocol), chains, marks_dead_app=True)
-        static = {
-            section: [
-                _inlined(resource, own, prefix) | {"name": prefix + name}
-                for prefix, own in sidecars.items()
-                for name, resource in own[kind].items()
-            ]
-            for section, kind in (
-                ("listeners", types.LISTENER),
-                ("clusters", types.CLUSTER),
-                ("secrets", types.SECRET),
-            )
-        }
-        return {"static_resources": static, "layered_runtime": {"layers": [{"name": "own", "static_layer": RUNTIME}]}}
+        return static_bootstrap(sidecars)
 
     def _snapshot(self, service: str, protocol: str, *upstreams: SidecarUpstream) -> Snapshot:
         own = replace(
@@ -83,24 +70,6 @@ class Envoy:
         leaf = self._ca.leaf(service, own.service_id)
         allow = Intention("web", "site", action="allow")
         return make_snapshot(allow, self=own, leaf=leaf, roots=(self._ca.root_pem,), upstreams=upstreams)
-
-
-def _inlined(config: Any, own: Resources, prefix: str) -> Any:
-    """Replace references to discovered resources. ``prefix`` keeps the names of the sidecars apart."""
-    if isinstance(config, list):
-        return [_inlined(item, own, prefix) for item in config]
-    if not isinstance(config, dict):
-        return config
-    if "sds_config" in config:
-        return {"name": prefix + config["name"]}
-    config = dict(own[types.EXTENSION][config["name"]] if "config_discovery" in config else config)
-    if rds := config.pop("rds", None):
-        config["route_config"] = own[types.ROUTES][rds["route_config_name"]]
-    if config.pop("eds_cluster_config", None):
-        config |= {"type": "STATIC", "load_assignment": own[types.ENDPOINTS][config["name"]]}
-    if "cluster" in config:
-        config["cluster"] = prefix + config["cluster"]
-    return {key: _inlined(value, own, prefix) for key, value in config.items()}
 
 
 @contextmanager

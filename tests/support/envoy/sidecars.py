@@ -14,6 +14,7 @@ import pytest
 from cli.api.client import Api
 from cli.commands.connect.envoy import find_binary
 from cli.errors import UserFacingError
+from raftstate.model.rows.certificates import Leaf
 from tests.support.apps.threads import QuietHandler, serving
 from tests.support.nodes.processes import Mesh
 from tests.support.ports import free_ports
@@ -158,6 +159,29 @@ def tls_from(api: Api, directory: Path, service: str) -> ssl.SSLContext:
     tls.load_verify_locations(cadata="\n".join(root["RootCert"] for root in roots))
     tls.load_cert_chain(files)
     return tls
+
+
+def client_tls(leaf: Leaf, directory: Path) -> ssl.SSLContext:
+    """Return TLS settings that present a leaf, and accept any server."""
+    file = directory / "client.pem"
+    file.write_text(leaf.cert_pem + leaf.private_key_pem)
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    tls.check_hostname = False
+    tls.verify_mode = ssl.CERT_NONE
+    tls.load_cert_chain(file)
+    return tls
+
+
+def first_words(port: int, tls: ssl.SSLContext, server_name: str | None = None) -> bytes:
+    """Return what the echo app says to a caller that sends nothing."""
+    try:
+        with (
+            socket.create_connection(("127.0.0.1", port), TIMEOUT_S) as plain,
+            tls.wrap_socket(plain, server_hostname=server_name) as connection,
+        ):
+            return connection.recv(len(GREETING))
+    except ssl.SSLError, ConnectionError:
+        return b""
 
 
 def http_call(address: str, method: str, path: str) -> tuple[int, Any]:

@@ -212,7 +212,7 @@ def test_a_token_is_asked_for_only_if_one_could_lift_the_denial() -> None:
     snapshot = make_snapshot(own, *others, jwt_providers=(provider,))
 
     def is_hinted(caller: str, line: str, state: dict = MISSING) -> bool:
-        configs = (token_hints.filter_config(chain, rbac.access(snapshot), snapshot) for chain in (caller, ""))
+        configs = (token_hints.filter_config(chain, rbac.decisions(snapshot), snapshot) for chain in (caller, ""))
         request = Request.of(*line.split())
         (result,) = {admits(decided(item["rules"]["policies"], state), Identity(caller), request) for item in configs}
         return result
