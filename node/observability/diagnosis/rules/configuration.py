@@ -197,9 +197,13 @@ def denied(
 
 def _is_fixed_by_allowing(evidence: Evidence, source: str, target: str) -> bool:
     """Whether an intention for the two services is the narrowest fix for the calls between some instances."""
+    rows = evidence.calls.between(Identity(service=source), target, "", ANY_PORT).rows
+    named = {name for row in rows for name in (row.source_name, row.destination_name)}
+    pairs = evidence.instance_pairs(source, target)
+    distinct = {(caller if caller in named else "", callee if callee in named else "") for caller, callee in pairs}
     calls = (
         evidence.calls.between(Identity(service=source, instance=caller), target, callee, ANY_PORT)
-        for caller, callee in evidence.instance_pairs(source, target)
+        for caller, callee in sorted(distinct)
     )
     return any(fix_for(call) in (Fix(Case.USUAL), Fix(Case.EXACT)) for call in calls)
 

@@ -16,6 +16,7 @@ from node.observability.traffic.snapshot import ProxyState
 from raftstate.entries.kinds import stored_kinds
 from raftstate.model.proxy.observations import Dependencies, FailureStreak, UpstreamState
 from raftstate.model.proxy.sidecar import ProbeResult
+from raftstate.model.rows.intention import Intention, as_stored
 from tests.support.diagnosis.evidence import diagnose
 from tests.support.diagnosis.report import GATEWAY, report, route
 from tests.ui import meshes
@@ -28,6 +29,21 @@ def objects(diagnosis: Diagnosis) -> list[ObjectState]:
 def streak(reason: str, origin: str, status: int, attempts: int = 20) -> FailureStreak:
     """Return twenty failures in ten seconds at the gateway's listener."""
     return FailureStreak(reason, origin, status, "ingress", "web", "edge", "", 20, attempts, 1.0, 11.0, "GET /x")
+
+
+@pytest.mark.parametrize(
+    ("denial", "command"),
+    [
+        (Intention("*", "shop", action="deny"), "intentions create edge shop"),
+        (Intention("edge", "shop", action="deny"), "intentions create -replace edge shop"),
+        (Intention("EDGE", "shop", action="deny"), "intentions match shop"),
+        (as_stored(Intention("edge", "shop", action="deny", ports=("admin",))), "intentions match shop"),
+        (as_stored(Intention("*", "shop", action="deny", ports=("admin",))), "intentions match shop"),
+    ],
+)
+def test_an_intention_is_advised_only_if_it_helps_and_lifts_no_other_denial(denial: Intention, command: str) -> None:
+    problems = report(default_allow=False, intentions=[denial]).problems
+    assert [item.remedy.endswith(command) for item in problems if item.cause == "denied"] == [True]
 
 
 def test_a_working_mesh_is_healthy() -> None:
