@@ -20,7 +20,7 @@ from node.agent.applied_reports import AppliedReports
 from node.backend.acl.access_control import without_acls
 from node.backend.protocol.declarations import call_operator
 from node.backend.protocol.enforcement_rpcs import GetEnforcement, Reason, Subject, get_enforcement
-from node.errors import NoLeader, Unsupported
+from node.errors import NoLeader, Refused
 from node.observability.diagnosis.rules import enforcement as rules
 from node.processes.sidecar.run import Runner
 from node.processes.sidecar.upstreams import UpstreamSpec
@@ -518,7 +518,7 @@ async def test_why_and_status_say_when_they_cannot_tell_whether_a_denial_is_enfo
         assert "Not verified" not in await why()
 
         error: Exception
-        for error, is_failure in ((NoLeader(), True), (Unsupported("unknown operator RPC"), False)):  # noqa: B007
+        for error, is_failure in ((NoLeader(), True), (Refused("Permission denied"), False)):  # noqa: B007
             with pytest.MonkeyPatch.context() as patch:
                 patch.setattr("node.observability.diagnosis.collector.enforcement.get_enforcement", fail)
                 assert "Not verified: that the proxies of db enforce this" in await why()
