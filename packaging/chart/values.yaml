@@ -14,11 +14,13 @@ agent:
   servers: []
   # Settings of cluster.toml as KEY=VALUE, such as log.json=true.
   settings: []
+  # By default, an agent runs on every Linux node.
   tolerations: [{operator: Exists}]
   priorityClassName: ""
   resources: {requests: {cpu: 50m, memory: 128Mi}}
 
 injector:
+  # Set to false for catalog sync alone.
   enabled: true
   replicas: 2
   resources: {requests: {cpu: 10m, memory: 96Mi}}

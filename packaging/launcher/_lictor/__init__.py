@@ -1,8 +1,12 @@
 """Keeps Lictor's packages apart from a project's modules of the same names.
 
-``docs/reference/packages.md`` has the search order. Lictor's own processes are marked with ``-X lictor`` instead of a
-variable, because applications do not inherit an interpreter's option, and older releases ignore it. An entry of
-``PYTHONPATH`` with a copy of Lictor stays in front, which is how tests run older releases.
+Lictor's own processes search its packages, the standard library, installed packages, and then ``PYTHONPATH``. Any
+other process keeps the usual order, and finds Lictor's packages last. The bundle shares its Python with no project,
+so it keeps them directly in ``site-packages``.
+
+Lictor's own processes are marked with ``-X lictor`` instead of a variable, because applications do not inherit an
+interpreter's option, and older releases ignore it. An entry of ``PYTHONPATH`` with a copy of Lictor stays in front,
+which is how tests run older releases.
 
 A wheel installs them into this package's directory. Every Python process of the environment runs `on_startup`, so
 this module imports only what is loaded by then. For the same reason: PYTEST_DONT_REWRITE
