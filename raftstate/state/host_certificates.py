@@ -2,6 +2,10 @@
 
 A renewal ends later than the certificate that it replaces, so the end identifies the latest one. It is recorded when
 the host uses it, not when it is issued: a host that misses the response can then ask again.
+
+The exception is a certificate that was issued while all clocks were in the future. A manual rotation may replace it
+with one that ends earlier. If that one expires while the host is off, its renewal is refused, and the host must
+join again.
 """
 
 from msgspec.structs import replace
