@@ -13,13 +13,12 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, redirect_stdout
 from pathlib import Path
 
-import uvloop
-
-from proxy.control import stream
-from tests.support.nodes.dev_agent import dev_agent
-from tests.support.plugins.isolation import isolate
-from tests.support.slowness.mesh import Trial
+from tests.support.slowness.clock import skip_cpu_waits
 from tests.support.slowness.plan import HABITS_PER_MESH, SLOWDOWNS_PER_MESH, generate
+lazy from proxy.control import stream
+lazy from tests.support.nodes.dev_agent import dev_agent
+lazy from tests.support.plugins.isolation import isolate
+lazy from tests.support.slowness.mesh import Trial
 
 NAMED_SHARE_MIN = 0.9
 WRONG_SHARE_MAX = 0.03
@@ -37,12 +36,13 @@ async def _run_mesh(seed: int, address: str, results: Path) -> None:
 
 
 def _run_seed(seed: int, results: Path) -> None:
+    skip_cpu_waits()
     isolate()
     stream.FAILURE_POLL_S = 5.0  # a dozen sidecars share this process, and no call is meant to fail
     with tempfile.TemporaryDirectory() as directory, dev_agent(Path(directory)) as address:
         os.chdir(directory)
         with redirect_stdout(sys.stderr):
-            uvloop.run(_run_mesh(seed, address, results))
+            asyncio.run(_run_mesh(seed, address, results))
 
 
 def _spawn(seed: int, results: Path) -> None:

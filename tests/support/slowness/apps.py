@@ -112,7 +112,7 @@ async def listen(stack: AsyncExitStack, port: int, serve: Callable[..., Awaitabl
 
     async def serve_and_close(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         stack.callback(writer.transport.abort)
-        with suppress(ConnectionError, RuntimeError):  # uvloop raises the second for a closed connection
+        with suppress(ConnectionError):
             await serve(reader, writer)
         writer.close()
 
