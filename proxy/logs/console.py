@@ -32,7 +32,8 @@ def _escape_all(pattern: str, text: str) -> str:
 
 
 def _escape(match: re.Match[str]) -> str:
-    return match[0].encode("unicode_escape", "surrogatepass").decode()
+    """It imports no codec, which would need a file descriptor."""
+    return repr(match[0])[1:-1]
 
 
 def unicode_escaped(text: str) -> str:

@@ -32,17 +32,21 @@ def _trace_of(record: logging.LogRecord) -> str:
     try:
         lines = traceback.format_exception(record.exc_info[1])
     except OSError, ImportError:  # it imports modules, which needs a file descriptor
-        lines = _errors_without_frames(record.exc_info[1])
+        lines = _errors_without_frames(record.exc_info[1], set())
     return "".join(lines)[-4000:]
 
 
-def _errors_without_frames(error: BaseException | None) -> list[str]:
-    """Return a line for an error and for each of its causes, the first cause first."""
-    errors: list[BaseException] = []
-    while error is not None and error not in errors:
-        errors.append(error)
-        error = error.__cause__ or error.__context__
-    return [f"{type(item).__name__}: {item}\n" for item in reversed(errors)]
+def _errors_without_frames(error: BaseException | None, seen: set[int]) -> list[str]:
+    """Return a line for each error that a traceback shows: the causes, the error, and then a group's members."""
+    if error is None or id(error) in seen:
+        return []
+    seen.add(id(error))
+    cause = error.__cause__ if error.__suppress_context__ else error.__context__
+    lines = [*_errors_without_frames(cause, seen), f"{type(error).__name__}: {error}\n"]
+    if isinstance(error, BaseExceptionGroup):
+        for member in error.exceptions:
+            lines += _errors_without_frames(member, seen)
+    return lines
 
 
 class _Labeled(logging.Formatter):
