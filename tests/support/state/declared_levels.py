@@ -5,6 +5,7 @@
 records the current declarations, unless a new one has a level that is released.
 """
 
+import ast
 import json
 import re
 import sys
@@ -19,6 +20,7 @@ from raftstate.model.level_rules import Rules
 from raftstate.model.levels import LEVEL, OLDEST_LEVEL
 from raftstate.model.proxy.settings import DECLARED, ENTRY_FIELDS
 from raftstate.state import families
+from raftstate.state.store import Store
 from tests.support.nodes.released import PREVIOUS
 from tests.support.wire.formats import structs
 
@@ -35,7 +37,7 @@ def sources() -> Iterator[tuple[str, str]]:
 def declarations() -> dict[str, int]:
     """Return the level of each thing that can declare one, by a name for people."""
     found = {f"command {command.tag()}": getattr(command, "since_level", 0) for command in families.handlers()}
-    found |= {f"table {table.name}": table.since_level for table in families.family_tables()}
+    found |= {f"table {table.name}": table.since_level for table in Store(families.family_tables()).tables()}
     found |= {f"kind {name}": kind.level for name, kind in KINDS.items()}
     found |= {f"setting {key}": DECLARED[key].level for key in ENTRY_FIELDS}
     for name, hint in get_type_hints(Rules, include_extras=True).items():
@@ -52,10 +54,32 @@ def declarations() -> dict[str, int]:
     return found
 
 
+def unfixed_levels(text: str) -> Iterator[str]:
+    """Yield the code in a module whose level moves with each release, or is hidden from `declarations`."""
+    if "RequiredLevel(" in text or ("LEVEL" in text and re.search(r"\b(?:OLDEST_)?LEVEL\b", text)):
+        yield from map(ast.unparse, _unfixed(ast.parse(text), may_declare=True))
+
+
+def _unfixed(node: ast.AST, *, may_declare: bool) -> Iterator[ast.AST]:
+    """Any code outside a function may declare a level. Within one, only a few calls do."""
+    match node:
+        case ast.FunctionDef() | ast.AsyncFunctionDef():
+            may_declare = False
+        case ast.Call(func=ast.Name(id="Kind" | "Declared" | "Since")):
+            may_declare = True
+        case ast.Call(func=ast.Name(id="RequiredLevel") | ast.Attribute(attr="RequiredLevel")):
+            if not (node.args and isinstance(node.args[0], ast.Constant)):
+                yield node
+        case ast.Name(id="LEVEL" | "OLDEST_LEVEL", ctx=ast.Load()) | ast.Attribute(attr="LEVEL" | "OLDEST_LEVEL"):
+            if may_declare:
+                yield node
+    for child in ast.iter_child_nodes(node):
+        yield from _unfixed(child, may_declare=may_declare)
+
+
 def released_level(changelog: str) -> int:
     """Return the highest level that users' servers may already have."""
-    is_dated = re.search(rf"^## {re.escape(LICTOR_VERSION)} \(\d", changelog, re.MULTILINE)
-    return LEVEL if is_dated else PREVIOUS.level
+    return PREVIOUS.level if f"## {LICTOR_VERSION} (unreleased)" in changelog.splitlines() else LEVEL
 
 
 def problems(recorded: Mapping[str, int], declared: Mapping[str, int], released: int) -> Iterator[str]:
