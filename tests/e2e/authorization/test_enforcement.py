@@ -263,6 +263,7 @@ async def test_a_narrow_token_gets_the_same_verdict_without_hidden_names(tmp_pat
             assert (await mesh.dc1.request("GET", f"/v1/connect/enforcement?{query}")).status == 400
 
 
+@pytest.mark.slow
 async def test_whoever_may_check_a_pair_learns_of_its_revocation(tmp_path: Path) -> None:
     async def revoked(source: str) -> list[str]:
         code, output = await mesh.lictor("intentions", "check", source, "db", token=token)
