@@ -1,6 +1,10 @@
 """Waits until the proxies enforce a change that narrows access, and prints the result.
 
 The write has succeeded by then. So whatever fails here, the only error is `NotEnforced`.
+
+These changes do not wait: a plain allow, the deletion of a denial, the start of audit or permissive mode, and a
+change of only timeouts, limits, access logs or upstream settings in defaults. ``config write``, ``config delete`` and
+``apply`` also wait if nothing has changed.
 """
 
 import shlex

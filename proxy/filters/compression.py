@@ -1,6 +1,8 @@
 """Compresses responses with gzip.
 
 Sources: RFC 9110 (Accept-Encoding 12.5.3, Vary 12.5.5, weak validators 8.8.1), RFC 9111 (no-transform 5.2.2.6).
+
+Compressed responses lose ``Content-Length``, ``Accept-Ranges`` and digests.
 """
 
 import re

@@ -3,6 +3,11 @@
 Envoy judges each instance alone, so errors on a single URL can eject all of them. That is harmless without a failover
 target, because Envoy then keeps using them. With one, all other requests would fail over. In that case Envoy counts
 the responses that a sidecar sends for a dead or hung app, which have a header, and few of the app's own.
+
+Without a failover target, an instance is ejected after ten 502, 503 or 504 in a row, or 85% 5xx among at least two
+requests in 2 s. Under a hash policy, it takes five 5xx in a row, or at least five requests. With a failover target,
+it takes five errors of the sidecar in a row, or 85% 500s in 2 s while at least three instances had five requests
+each.
 """
 
 from node.api.envoy.types import EnvoyConfig

@@ -1,4 +1,11 @@
-"""Envoy's filters for external authorization. They decide as `proxy.filters.external_authz` does. Pure."""
+"""Envoy's filters for external authorization. They decide as `proxy.filters.external_authz` does. Pure.
+
+If the authorization server is a mesh service with a ``service-router`` or ``service-splitter``, Envoy sends all
+checks to one target. It chooses the default route, and the split with the largest weight.
+
+Envoy responds with a 500 to an allowed request if the server has set an invalid header, or a query value that Envoy
+rejects, such as one with ``@``.
+"""
 
 from collections.abc import Iterable
 

@@ -2,6 +2,10 @@
 
 Envoy evaluates RBAC only on a TCP caller's first byte, and passes on whatever the app sends before that. So services
 that are denied must already fail here. Envoy checks only the URI SAN, which does not name the instance.
+
+Envoy counts a rejected handshake in ``ssl.fail_verify_san``, and not in ``rbac.denied``. With a bootstrap from
+``lictor connect envoy``, its access log has ``SAN_matcher`` in ``downstream_transport_failure_reason``. With another
+bootstrap or a format of your own, put ``%DOWNSTREAM_TRANSPORT_FAILURE_REASON%`` in the format.
 """
 
 from node.api.envoy import lua, rbac

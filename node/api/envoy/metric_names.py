@@ -2,6 +2,9 @@
 
 The clusters keep their own names. The bootstrap's tags split these names into labels
 (:mod:`node.processes.sidecar.envoy_tags`).
+
+Without the setting, the ``service`` label of a plain upstream comes from the upstream's name. It is absent if that
+name does not begin with the service's, as in ``-upstreams db=postgres``.
 """
 
 from node.api.envoy.snapshot import Snapshot

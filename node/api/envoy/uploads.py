@@ -8,6 +8,15 @@ by ALPN, and each filter chain has a copy for them.
 Built-in proxies do not use these copies, although a reset can cut their rejections too. Envoy also closes after a
 successful response that began during the upload, and the timeout would drop its end for a slow reader. Reading ahead
 only raises the size at which that happens. Without the timeout, such a response arrives whole.
+
+If a built-in proxy calls, and the upload is unfinished when the response ends, Envoy resets the connection at once,
+and what it has not transmitted is lost. During an upload of 50 MB, responses of 60 KB always arrived over loopback,
+but only those of 3 KB at 100 Mbit/s. Between two Envoys, the close waits 1 s, which is enough for a caller that reads
+quickly.
+
+In HTTP/2, Envoy resets the stream once it has the whole response, and drops what flow control still holds back. So a
+response can be cut if it fills the receiver's window, even if the application reads quickly. That window is 65,535
+bytes unless the application raises it, and 128 KiB for a calling built-in proxy.
 """
 
 from node.api.envoy.connection_auth import HAS_CONNECTION_AUTH

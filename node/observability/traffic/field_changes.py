@@ -1,4 +1,8 @@
-"""Gives each kind of entry its scope: the calls that a changed field may break. Pure."""
+"""Gives each kind of entry its scope: the calls that a changed field may break. Pure.
+
+Lictor compares effective values, so it is no change to repeat a default or an inherited value. Deleting an entry
+changes its fields to their defaults. If paths are recorded, a route counts only if a recorded request may match it.
+"""
 
 from collections.abc import Iterator
 

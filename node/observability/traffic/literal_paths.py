@@ -1,4 +1,9 @@
-"""Finds the recorded paths that a learned intention allows only with the values seen so far. Pure."""
+"""Finds the recorded paths that a learned intention allows only with the values seen so far. Pure.
+
+If a caller has used six values at one position, followed by the same path with a literal segment, ``learn`` offers a
+``-route``. ``-apply`` then needs a route for those paths, or ``-literal``. So it does if the service's OpenAPI file
+matches no call. Otherwise it skips the service, applies the rest, and exits with 1.
+"""
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple

@@ -1,6 +1,10 @@
 """Which of the observed calls belong to a period. Pure.
 
 A *pair* is an item of ``Pairs`` in ``/v1/mesh/seen``. ``since`` is a Unix time.
+
+A request counts for as long as it is in flight, such as a stream. ``-since`` skips the requests that have ended
+earlier, even if their connection is still open. If a caller has no request in the period, those of the minute before
+count, because reports take time.
 """
 
 from collections.abc import Mapping

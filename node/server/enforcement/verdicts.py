@@ -1,4 +1,8 @@
-"""Judges the proxies of one node by its last report, by the catalog and by their ports. Pure."""
+"""Judges the proxies of one node by its last report, by the catalog and by their ports. Pure.
+
+A stopped sidecar needs no confirmation of its own once its agent has cached the change, and its port refuses
+connections.
+"""
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 

@@ -3,6 +3,12 @@
 The number of values proves nothing, because an API may have hundreds of fixed names at one position. But names recur,
 while new IDs keep appearing. So the evidence is the values that were used only once. Each operation is judged
 separately, so that ``/users/{any}/posts`` does not absorb ``/users/me/settings``.
+
+A position becomes ``{any}`` if at least six of its values, and a third of all, were each used only once. For a path
+with a single segment, that takes 16 values. Names that recur stay as they are, unless a caller has used more than 128
+distinct requests and 48 values at one position, or has filled its table of 1,024. A full table first replaces names
+of two segments that many operations follow, such as an owner and a repository. The methods of gRPC are never
+replaced. In a path with more than 16 segments, no position becomes ``{any}`` in this way.
 """
 
 from collections import Counter

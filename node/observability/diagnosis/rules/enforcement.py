@@ -1,4 +1,10 @@
-"""Rules about proxies that have not applied what is stored."""
+"""Rules about proxies that have not applied what is stored.
+
+``lictor why`` names a proxy that is behind, instead of saying that the calls are denied. If a proxy is hidden from
+the token or cannot confirm, or the leader does not respond, ``why`` adds that the denial is not verified.
+``lictor status`` warns of a proxy that has been behind for 2 s. After 10 s, ``status -check`` and ``lictor check``
+fail. It only warns of a proxy from which no server has a report, because that proxy may be current.
+"""
 
 from collections.abc import Iterable, Iterator
 
