@@ -2,7 +2,7 @@
 
 A rule reports all that it sees. It never looks at another rule's findings: the catalog says what explains what.
 
-Besides what ``docs/reference/diagnostics.md`` lists, no rule detects:
+Besides what ``docs/reference/errors.md`` lists, no rule detects:
 
 - a firewall that drops a sidecar's responses to its own application, or one on an upstream port outside the agent's
   network namespace
