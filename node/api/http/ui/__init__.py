@@ -1,1 +1,1 @@
-"""The web UI at ``/ui``: its files, and the endpoints that serve them. See ``docs/reference/web-ui.md``."""
+"""The web UI at ``/ui``: its files, and the endpoints that serve them. See ``docs/tasks/live-traffic.md#web-ui``."""
