@@ -2,6 +2,8 @@
 
 Ejections for 5xx responses end at once if most of the remaining instances return 5xx too. If all instances are
 ejected, the one whose ejection ends first is tried.
+
+If a ``PassiveHealthCheck`` ejects all instances of an HTTP service, calls are balanced over all of them.
 """
 
 import math

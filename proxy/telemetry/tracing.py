@@ -5,6 +5,8 @@ the request as that span's child. A proxy that exports nothing forwards the trac
 
 Source: W3C Trace Context, levels 1 and 2 (https://www.w3.org/TR/trace-context-2/). Pure: randomness and the clock are
 passed in.
+
+If a ``service-router`` changes ``traceparent`` or ``tracestate``, its values are the ones that are forwarded.
 """
 
 import os

@@ -2,6 +2,9 @@
 
 Such a path is valid, and every write warns of it. In a denial, a star opens access. So the commands and the web UI
 also refuse one that the stored intention lacks.
+
+The API, an import, an undo and an agent's bootstrap entries accept the star with a warning. ``lictor check`` names
+the stored denials that have one.
 """
 
 import re

@@ -1,4 +1,8 @@
-"""``lictor services add`` and ``remove``: a service's registration, ACL token and sidecar in one step."""
+"""``lictor services add`` and ``remove``: a service's registration, ACL token and sidecar in one step.
+
+When a service changes, the health checks of its old port follow ``-port``, and an upstream that stays keeps its
+settings.
+"""
 
 import os
 import socket

@@ -1,4 +1,8 @@
-"""The next state of a rollout, from its stored state and one observation. Pure."""
+"""The next state of a rollout, from its stored state and one observation. Pure.
+
+The comparison begins once the canary has had ``-min-calls`` calls. Callers eject a failing canary, so it also begins
+once the canary's weight should have given it that many.
+"""
 
 from math import ceil
 
