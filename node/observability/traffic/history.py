@@ -42,6 +42,8 @@ class HistoryPart(Wire, frozen=True):
     """The counts, by Unix time divided by `STEP_S`. Steps without calls are omitted."""
     fine_latency: dict[int, Histogram] = {}
     """By step, like ``steps``."""
+    waits: dict[int, tuple[float, ...]] = {}
+    """By step: the number of waits, and their seconds. Percentiles of TCP calls would take too much memory."""
 
 
 class HistoryPoint(Wire, frozen=True):
@@ -53,6 +55,8 @@ class HistoryPoint(Wire, frozen=True):
     refusals_per_second: float
     p50_ms: float
     p99_ms: float
+    tcp_mean_ms: float = 0.0
+    """If there were no HTTP requests: the average time from a client's last byte to the first byte back."""
 
 
 class ServiceHistory(Wire, frozen=True):
@@ -195,6 +199,11 @@ def _scaled(histogram: Sequence[int], calls: float) -> list[float]:
     return [count * calls / total for count in histogram] if total and len(histogram) == _WIDTH - _COUNTERS else []
 
 
+def _mean_wait_ms(parts: Sequence[HistoryPart], step: int) -> float:
+    rows = [part.waits[step] for part in parts if step in part.waits]
+    return round(1000 * sum(row[1] for row in rows) / sum(row[0] for row in rows), 3) if rows else 0.0
+
+
 def service_history(parts: Sequence[HistoryPart], now: float, unreachable_servers: int = 0) -> ServiceHistory:
     """Sum the servers' records.
 
@@ -211,5 +220,6 @@ def service_history(parts: Sequence[HistoryPart], now: float, unreachable_server
             calls, errors, refusals = (round(count / duration_s, 3) for count in counts[:_COUNTERS])
             fine = summed_latency(part.fine_latency.get(step, NO_LATENCY) for part in parts)
             p50, p99 = (quantile_ms(counts[_COUNTERS:], share, fine) for share in (0.5, 0.99))
-            points.append(HistoryPoint(time_text(step * STEP_S), calls, errors, refusals, p50, p99))
+            tcp_ms = 0.0 if p99 else _mean_wait_ms(parts, step)
+            points.append(HistoryPoint(time_text(step * STEP_S), calls, errors, refusals, p50, p99, tcp_ms))
     return ServiceHistory(STEP_S, tuple(points), time_text(max(part.since for part in parts)), unreachable_servers)

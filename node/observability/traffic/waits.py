@@ -65,6 +65,10 @@ class _Service(msgspec.Struct):
                     series[position] = 0.0
         self.newest = max(self.newest, step)
 
+    def total_received(self) -> list[float]:
+        """Return the sum of all callers' series."""
+        return [sum(column) for column in zip_longest(*self.received.values(), fillvalue=0.0)]
+
     def drop_idle_series(self) -> int:
         """Return how many were dropped."""
         idle = [(side, peer) for side in (self.sent, self.received) for peer in side if not any(side[peer])]
@@ -74,7 +78,7 @@ class _Service(msgspec.Struct):
 
     def steps(self, series: Sequence[float] | None, current: int) -> Steps:
         """Return the steps that have ended and had calls."""
-        if series is None:
+        if not series:
             return {}
         numbers = range(max(self.newest, current) - STEPS + 1, min(self.newest + 1, current))
         return {step: (*series[step % STEPS :: STEPS], 0.0)[:3] for step in numbers if series[step % STEPS]}
@@ -135,9 +139,13 @@ class WaitHistory:
         sent = {name: service.steps(service.sent.get(name), step) for name in rpc.callees or service.sent}
         if rpc.callees:
             return ServiceWaits(tuple(proxies), sent)
-        total = [sum(column) for column in zip_longest(*service.received.values(), fillvalue=0.0)]
         from_caller = service.steps(service.received.get(rpc.caller), step)
-        return ServiceWaits(tuple(proxies), sent, service.steps(total or None, step), from_caller)
+        return ServiceWaits(tuple(proxies), sent, service.steps(service.total_received(), step), from_caller)
+
+    def received(self, name: str, now: float) -> Steps:
+        """Return the calls to a service from all callers, including the step that has not ended."""
+        service = self._services.get(name)
+        return service.steps(service.total_received(), int(now // STEP_S) + 1) if service else {}
 
 
 def _add(series: array[float], row: Waits, shares: dict[int, float]) -> None:

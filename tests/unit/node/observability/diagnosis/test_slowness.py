@@ -12,6 +12,7 @@ from node.backend.protocol.reports import AgentTraffic, GetWaits, SidecarState
 from node.errors import Unsupported
 from node.observability.diagnosis.collector import Collector, waits
 from node.observability.diagnosis.slowness import Slowness
+from node.observability.traffic.history import HistoryPart, service_history
 from node.observability.traffic.waits import WaitHistory, merged_parts, proxy_waits
 from raftstate.model.proxy.waits import Waits, WaitWindow
 from raftstate.model.values.latency import Histogram
@@ -206,3 +207,10 @@ async def test_an_older_server_counts_as_cannot_see(mesh: Mesh, monkeypatch: pyt
     monkeypatch.setattr(waits, "call_operator", call_operator)
     timing = await waits.time_calls(mesh.collector(), "web", ["api"], None)
     assert timing.slowness.lines == ("cannot see how long all calls from web take: a server runs an older release",)
+
+
+def test_the_chart_of_a_tcp_service_has_its_mean_wait() -> None:
+    history = WaitHistory()
+    history.record(report(chain()), 15, NOW - 40)
+    part = HistoryPart(NOW - 90, waits=history.received("db", NOW))
+    assert [round(point.tcp_mean_ms) for point in service_history([part], NOW).points] == [0, 20]

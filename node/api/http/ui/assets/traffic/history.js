@@ -23,7 +23,7 @@ const charts = (gateway, isUnreported) => [
     series: [["", "served", (point) => point.CallsPerSecond || (point.mayBeLow || isUnreported() ? null : 0)], !gateway && ["rejected", "rejected", (point) => point.RefusalsPerSecond || null]].filter(Boolean),
   },
   { title: "Errors", format: share, scaleMin: 0.01, series: [["", "errors", errorShare]] },
-  { title: "Latency", format: ms, scaleMin: 1, series: [["p50", "served", (point) => point.P50Ms || null], ["p99", "tail", (point) => point.P99Ms || null]] },
+  { title: "Latency", format: ms, scaleMin: 1, series: [["p50", "served", (point) => point.P50Ms || null], ["p99", "tail", (point) => point.P99Ms || null], ["mean", "served", (point) => point.TCPMeanMs || null]] },
 ];
 
 /** Return `{ element, follow, setUnreported }`. `follow()` keeps the charts current; `setUnreported(true)` explains why they are empty or too low. `onHistory` gets each response. */
