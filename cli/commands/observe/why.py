@@ -84,7 +84,7 @@ def _explain(args: Args) -> int:
 def _print_verdict(result: Why) -> None:
     """Print what blocks the calls, or else how long they take."""
     slowness = result.get("Slowness")
-    lines = slowness["Lines"] if slowness else []
+    lines = slowness["Lines"] if slowness else ["cannot see how long the calls take: the agent runs an older release"]
     text = result["Text"]
     for line in lines:  # the text repeats one of them, for clients that show only the text
         text = text.removesuffix(f". But {line}")
