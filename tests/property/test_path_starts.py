@@ -1,15 +1,18 @@
 """The start of a long or ambiguous path decides only what the whole path decides, and keeps no secret."""
 
+import base64
 import random
+import re
 import string
 
 import pytest
 
 from node.observability.traffic.permission_lists import rule_for
 from node.observability.traffic.request_rules import EVERY_REQUEST, may_allow, reduced
-from proxy.admission.seen_requests import RequestRecorder
+from proxy.admission.seen_requests import RequestRecorder, start_of
 from proxy.authz import Request, compile_policy
 from raftstate.model.proxy.normalization import KEEP_UNCHANGED, RequestNormalization
+from raftstate.model.proxy.path_starts import start_of_ambiguous
 from raftstate.model.proxy.request_table import PATH_CHARS_MAX, ROWS_MAX, merge_requests, summarize_requests
 from raftstate.model.rows.intention import HTTPMatch, Intention, Permission
 from raftstate.model.values.identity import Identity
@@ -79,3 +82,29 @@ def test_starts_are_folded_like_other_paths_and_stay_within_the_table():
     assert merge_requests([rows, rows]) == rows
     found = {row.path or row.start for row in summarize_requests([rows]) if "yyy" not in row.start}
     assert found == {"/health", "/users/{any}/files/{ambiguous}"}
+
+
+@pytest.mark.parametrize(("size", "rest"), [(450, ""), (30, "/a%2Fb"), (30, "/" + "x" * 600), (9, "/a%2Fb")])
+def test_a_start_hides_the_pieces_of_a_secret_that_has_slashes(size, rest):
+    rng = random.Random(4)
+    secrets = (base64.b64encode(rng.randbytes(size)).decode() for _ in range(300))
+    starts = (recorded(f"/files/{secret}{rest}")[0].start for secret in secrets)
+    pieces = [piece for start in starts for piece in re.findall("/([^/{}]{6,})", start)]
+    assert len(pieces) < 10, "only the few that read as words"
+
+
+@pytest.mark.parametrize("name", ["v1beta1", "oauth2", "getUserById", "Downloads", "API", "team-a.tar"])
+def test_a_start_keeps_a_name(name):
+    assert recorded(f"/{name}/{'x' * 600}")[0].start == f"/{name}/{{any}}"
+
+
+def test_a_plain_escaped_slash_needs_no_list_of_interpretations(monkeypatch):
+    rng = random.Random(5)
+    pieces = ("/", "/", "%2F", "%2f", "%5C", "a", "b.c", "@d", "17", "%20", "%3A", ".", "..", ";", "%2E", "%25")
+    paths = ["/" + "".join(rng.choices(pieces, k=rng.randint(1, 9))) + rng.choice("a/") for _ in range(4000)]
+    for request in (Request("GET", path) for path in paths):
+        if request.ambiguity:
+            assert start_of(request.target) == start_of_ambiguous(request.target, request.unaltered_paths()), request
+    monkeypatch.delattr(Request, "unaltered_paths")
+    rows = recorded("/projects/team%2Fapp/issues", "/queues/%2F/mail")
+    assert [row.start for row in rows] == ["/projects/{ambiguous}", "/queues/{ambiguous}"]

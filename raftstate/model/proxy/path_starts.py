@@ -13,6 +13,13 @@ SEGMENTS_MAX = 8
 RANDOM_CHARS_MIN = 6
 """A long secret in base64 may have slashes, so even a short segment may be a part of one."""
 _NAME = re.compile(r"[0-9A-Za-z._~@:%=+,-]{0,48}")
+_SHORT_WORD = re.compile(r"[a-z]{0,15}")
+"""A quick test, which most segments pass."""
+_SEPARATOR = re.compile(r"[._~@:=,-]|%20|%40")
+_WORD = re.compile(
+    r"[a-z0-9]{0,5}|[A-Z]{1,5}|[a-z]+[0-9]{0,2}|v[0-9]+[a-z]+[0-9]*|[A-Za-z][a-z]{2,}(?:[A-Z][a-z]{2,}|By|I[dD])*"
+)
+"""A start keeps only what reads as words, such as ``s3``, ``v1beta1`` and ``getUserById``."""
 _PARAMETERS = re.compile(r"(?:;|%3B)[^/]*")
 
 
@@ -42,9 +49,13 @@ def _shared_start(path: str, forms: Collection[str], ending: str) -> str:
 
 
 def _recorded(segment: str) -> str:
+    if _SHORT_WORD.fullmatch(segment):
+        return segment
     if not _NAME.fullmatch(segment):
         return ANY
     if is_pattern(folded := folded_by_shape(f"/{segment}")):
         return folded.removeprefix("/")
+    if not all(map(_WORD.fullmatch, _SEPARATOR.split(segment))):
+        return ANY
     looks_random = len(segment) >= RANDOM_CHARS_MIN and is_random(segment)
     return ANY if looks_random or without_secrets("", segment) != segment else segment
