@@ -72,6 +72,8 @@ class Decision(Enum):
     """By an intention for just this pair."""
     OVERRULED = auto()
     """By an intention that must be changed or deleted, because allowing the pair would not be the narrowest fix."""
+    OVERRULED_EXACTLY = auto()
+    """The same, and also by an intention for just this pair."""
     PER_INSTANCE = auto()
     """By an intention for an instance, although the services may call each other."""
     PER_REQUEST = auto()

@@ -40,7 +40,7 @@ def how_to_allow(source: str, destination: str, decision: Decision | None, port:
         flags += "-port", port
     if decision is Decision.PER_INSTANCE:
         return Remedy(Case.INSTANCE)
-    if decision is Decision.OVERRULED:
+    if decision in (Decision.OVERRULED, Decision.OVERRULED_EXACTLY):
         return Remedy(Case.OVERRULED)
     if decision in (Decision.PER_REQUEST, Decision.PER_REQUEST_WITH_DENY):
         return Remedy(Case.PERMISSIONS)
