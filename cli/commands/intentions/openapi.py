@@ -21,7 +21,7 @@ FILE_BYTES_MAX = 64 << 20
 BASES_MAX = 64
 """The base paths of a list of servers, whose variables may each have several values."""
 URL_CHARS_MAX = 2048
-OTHER_SYNTAX = re.compile(r"\*|/:[A-Za-z_]|<\w.*>|\[\^|\s")
+OTHER_SYNTAX = re.compile(r"\*|/:[A-Za-z_]|<\w.*>|\[\^")
 """The variables of other routers, such as ``/media/:id``, which must not pass for literal text."""
 REFERENCES_MAX = 16
 _ORIGIN = re.compile(r"(?:[^/]*:)?//[^/]*|[^/]*(?::|\.[A-Za-z])[^/]*")

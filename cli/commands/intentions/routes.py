@@ -87,7 +87,7 @@ class GivenRoutes:
     def _file_notes(self) -> Iterator[str]:
         for service, skipped in self._skipped.items():
             if skipped:
-                heading = f"these paths in the OpenAPI file of {service} are skipped, so they get no permission:"
+                heading = f"these paths in the OpenAPI file of {service} are skipped, so no permission names them:"
                 yield from _lines(heading, skipped)
         if self._by_query:
             example = next(iter(self._by_query.values()))
@@ -126,7 +126,7 @@ def _values(args: Args, flag: str, what: str) -> Iterator[tuple[str, str]]:
 
 def _parsed(template: str) -> Route:
     try:
-        if OTHER_SYNTAX.search(template):
+        if OTHER_SYNTAX.search(template) or any(map(str.isspace, template)):
             raise ValueError("give only a path, with {name} for one segment, and {name...} for several")
         return route_of(template)
     except ValueError as error:

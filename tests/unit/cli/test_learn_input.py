@@ -150,6 +150,11 @@ def test_an_odd_path_is_skipped_and_named(tmp_path: Path, path: str) -> None:
     assert repr(path) in note
 
 
+def test_a_path_may_have_a_space(tmp_path: Path) -> None:
+    paths = {"/users/export all": {"get": {}}, **USERS}
+    assert "GET /users/export all" in operations(tmp_path, {"swagger": "2.0", "paths": paths})
+
+
 def test_operations_that_differ_by_their_query_are_mentioned_once(tmp_path: Path) -> None:
     paths = ["/{bucket}", "/{bucket}#acl", "/{bucket}/{key}?acl", "/{bucket}/{key}?tagging"]
     (note,) = notes_about(tmp_path, {path: {"put": {}} for path in paths})
