@@ -115,7 +115,10 @@ def learn(args: Args) -> None:
     if applies:
         desired = DesiredState([*rows, *egress.rows], {INTENTION})
         _apply(args, api, plan(desired, [*learned.stored, *egress.stored], prune=prunes))
-    if learned.skipped and (applies or kind):  # a file without the service must not pass for complete
+    if learned.skipped and kind:
+        names = name_list(sorted(learned.skipped))
+        note(f"Warning: the file has no new intention for {names}, so their callers may be denied. See the notes.")
+    if learned.skipped and applies:
         raise CliError(" ".join(_reasons_to_skip(with_names, set(learned.too_wide))))
 
 

@@ -34,6 +34,11 @@ from raftstate.model.rows.intention import ALLOW, ALLOW_JWT, ENFORCE, WILDCARD, 
 from raftstate.state.intention_tables import intention_key
 from raftstate.state.intentions import PERMISSIONS_MAX, describe
 
+_NO_REQUESTS = (
+    "none of its calls has a recorded path: restart it if it keeps its connections open, and use -since, or write "
+    "its intention yourself"
+)
+
 
 class SafePlan:
     """The learned intentions. ``seen`` is the body of ``/v1/mesh/seen``. Its methods raise UserFacingError."""
@@ -118,6 +123,9 @@ class SafePlan:
 
     def _why_too_wide(self, pair: Mapping[str, Any], *, is_stored: bool) -> list[str]:
         requests = recent_requests(pair, self.since)
+        if not requests:
+            is_new = not is_stored and pair["Destination"] in self._with_paths and self._records_every_call(pair)
+            return [_NO_REQUESTS] if is_new else []
         if not has_too_many_paths(requests):
             has_paths = all(map(path_of, requests)) or self._records_every_call(pair)
             return list(unplaced(requests)) if has_paths else []
@@ -133,14 +141,21 @@ class SafePlan:
     def _records_every_call(self, pair: Mapping[str, Any]) -> bool:
         """Whether a pair's calls get a path from now on. Connections to a TCP port never do."""
         service = pair["Destination"]
-        protocols = {pair.get("Protocol"), declared_protocol(self._defaults, service)}
+        protocol = declared_protocol(self._defaults, service)
+        if not protocol and any(map(path_of, pair["Requests"])):  # otherwise, the sidecar may only have detected it
+            protocol = pair.get("Protocol", "")
         ports = port_protocols(self._defaults.get(("service-defaults", service)))
-        is_http = not protocols.isdisjoint(HTTP_PROTOCOLS) and all(item in HTTP_PROTOCOLS for _, item in ports)
+        is_http = protocol in HTTP_PROTOCOLS and all(item in HTTP_PROTOCOLS for _, item in ports)
         return is_http and Rules((), False, self._defaults).mode_of(service) != ENFORCE
 
     def keeps(self, service: str) -> bool:
         """Whether a service's intentions are `kept`, although it is not `skipped`."""
         return service not in self.skipped and (service in self.kept or WILDCARD in self.kept)
+
+    @cached_property
+    def _with_paths(self) -> set[str]:
+        """The services for which some path is recorded."""
+        return {pair["Destination"] for pair in self._seen["Pairs"] if any(map(path_of, pair["Requests"]))}
 
     @cached_property
     def _defaults(self) -> Entries:

@@ -111,8 +111,9 @@ def test_only_observed_calls_are_allowed(lictor: Mesh) -> None:
         wait_until(lambda: {key: pair["Audited"] for key, pair in pairs().items()} == wanted)
 
         file = lictor.directory / "learnt.hcl"
-        incomplete = typed("learn", "-format", "hcl", may_fail=True)
-        assert (incomplete.returncode, '"api"' in incomplete.stdout) == (1, False)
+        incomplete = typed("learn", "-format", "hcl")
+        assert '"api"' not in incomplete.stdout
+        assert "Warning: the file has no new intention for api" in incomplete.stderr
         api.put("/v1/config", {"Kind": "mesh", "HTTP": {"Incoming": KEEP}})
         stack.callback(api.write, "DELETE", "/v1/config/mesh/mesh")
         file.write_text(typed("learn", "-format", "hcl", *ROUTE).stdout)

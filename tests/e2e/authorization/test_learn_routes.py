@@ -237,3 +237,38 @@ async def test_a_plan_may_be_larger_than_a_request(dc: Datacenter, tmp_path: Pat
     output = await lictor(dc, "intentions", "simulate", *words, code=2)
     rows = [line.split()[1:3] for line in output.splitlines() if line.startswith(("cut", "depends"))]
     assert rows == [["job", "db"], ["web-9", "api-1"]]
+
+
+async def test_a_protocol_that_is_only_detected_records_no_paths(dc: Datacenter) -> None:
+    await dc.put("/v1/config", {"Kind": "proxy-defaults", "Name": "global", "Meta": {"lictor-intentions": "record"}})
+    remember(dc, "web", "undeclared", "")
+    await lictor(dc, "intentions", "learn", "-apply", "-prune")
+    assert await stored(dc) == {"undeclared": []}
+
+
+async def test_a_caller_without_requests_does_not_get_a_service_that_records_paths(dc: Datacenter) -> None:
+    await dc.put("/v1/config", {"Kind": "service-defaults", "Name": "shop", "Meta": {"lictor-intentions": "record"}})
+    remember(dc, "web", "shop", "/cart")
+    server: Any = dc.nodes["server-1"]._server
+    server.mesh.calls.memory.add([RememberedPair("job", "shop", "tcp", 1, time.time())], time.time())
+    assert re.search("for job => shop, .* -since", await lictor(dc, "intentions", "learn", "-apply", code=1))
+    assert await stored(dc) == {"*": []}
+    await lictor(dc, "intentions", "create", "job", "shop")
+    await lictor(dc, "intentions", "learn", "-apply")
+
+
+async def test_a_file_names_the_service_that_it_skips_and_is_no_error(dc: Datacenter) -> None:
+    record(dc, "web", "npm", "/health", "/packages/@acme%2Fui")
+    output = await lictor(dc, "intentions", "learn", "-format", "hcl")
+    assert "Warning: the file has no new intention for npm" in output
+    assert '"npm"' not in output
+
+
+async def test_permissions_without_a_path_settle_a_call_that_cannot_be_placed(dc: Datacenter) -> None:
+    await dc.put("/v1/config", {"Kind": "service-defaults", "Name": "shop", "Meta": {"lictor-intentions": "record"}})
+    record(dc, "edge", "shop", "/cart", "/../etc/passwd")
+    await lictor(dc, "intentions", "create", "edge", "shop")
+    assert "write the caller's permissions yourself" in await lictor(dc, "intentions", "learn", "-apply", code=1)
+    permissions = [{"Action": "allow", "HTTP": {"Methods": ["GET"]}}]
+    await dc.put("/v1/connect/intentions/exact?source=edge&destination=shop", {"Permissions": permissions})
+    assert "Nothing to do" in await lictor(dc, "intentions", "learn", "-apply")
