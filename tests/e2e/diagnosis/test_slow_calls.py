@@ -119,6 +119,7 @@ async def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator
         yield Site(mesh, stack)
 
 
+@pytest.mark.slow
 async def test_a_blocked_tcp_service_is_named_from_a_caller_and_from_a_url(site: Site) -> None:
     is_unlocked = asyncio.Event()
     is_unlocked.set()

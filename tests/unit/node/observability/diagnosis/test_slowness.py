@@ -59,19 +59,20 @@ def report(rows: Sequence[Waits], envoys: Collection[str] = ()) -> AgentTraffic:
 
 
 class Mesh:
-    """One server with an hour of history, as a token sees it."""
+    """One server with its history, as a token sees it."""
 
     def __init__(self) -> None:
         self.usual = chain()
         self.hidden: Collection[str] = ()
         self.envoys: Collection[str] = ()
+        self.history_s = 180
         self.slow_for_s = 15
 
     async def ask(self, rows: Sequence[Waits], pair: str = "client web") -> Slowness:
         history = WaitHistory()
         current = report(rows, self.envoys)
         usual = report(self.usual, self.envoys)
-        for at in range(0, int(NOW), 15):
+        for at in range(int(NOW) - self.history_s, int(NOW), 15):
             history.record(usual if at < NOW - self.slow_for_s else current, 15, at)
 
         async def call_operator(backend: object, rpc: GetWaits) -> object:
@@ -176,6 +177,7 @@ async def test_without_a_usual_time_it_prints_the_times_and_blames_nothing(mesh:
 
 @pytest.mark.parametrize(("minutes", "expected"), [(40, "service client web"), (50, "")])
 async def test_a_slowdown_becomes_usual_after_45_minutes(mesh: Mesh, minutes: int, expected: str) -> None:
+    mesh.history_s = 3600
     mesh.slow_for_s = minutes * 60
     assert blamed(await mesh.ask(chain(0.6))) == expected
 
