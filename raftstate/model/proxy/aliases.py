@@ -4,7 +4,7 @@ A regex gets its letters in either case, and the endings of aliases. What it say
 
 - ``[A-Z]``, ``[^a-z]`` and the letters after ``(?-i)`` still tell cases apart. With ``(?i)``, the expression
   ``.*[A-Z].*`` would match every path.
-- A final ``[^.]*`` still matches no suffix.
+- A final ``[^.]*`` still matches no suffix, and ``.*[^/]`` no trailing slash.
 - ``.*/`` still needs its slash, and ``/users/[^/]+/.*`` does not match ``/users/42``.
 """
 
@@ -43,6 +43,8 @@ _SMALL_LETTERS = re.compile(r"[a-z](?:-[a-z])?")
 _LITERAL = re.compile(r"[^.^$]|\\[^a-zA-Z]", re.DOTALL)
 _ENDS = ("$", r"\z")
 _STARTS = ("^", r"\A")
+_NOT_SLASH = ("[^/]", r"[^\/]")
+_ANY_REST = (".*", ".*?", "(.*)", "(.*?)", "(.*)?", "(?:.*)")
 
 
 @dataclass
@@ -109,26 +111,31 @@ def _with_endings(items: list[_Item], before: list[_Item], depth: int) -> tuple[
     items = list(items)
     while items and items[-1].written in _ENDS:
         items.pop()
-    context = [item for item in (*before, *items) if not _is_empty(item)][-3:]
+    context = [item for item in (*before, *items) if not _is_empty(item)]
     if not context or [item.written for item in context] == [r"\*"]:  # the target of OPTIONS *
         return _text(items), _NO_ENDING
     last = context[-1]
     is_own = bool(items) and items[-1] is last
+    if is_own and last.text + last.quantifier in _ANY_REST:
+        is_directory = len(context) > 2 and _is_slash(context[-2]) and not context[-2].quantifier
+        if is_directory and items[1:] and items[-2] is context[-2] and _ends_literally(context[-3]):
+            return _text(items[:-2]), _BELOW_OR_SUFFIX
+        return _text(items), _NO_ENDING
     if is_own and last.branches and last.quantifier in ("", "?") and depth < NESTING_MAX:
         branches = [*last.branches, []] if last.quantifier else last.branches
         inner = _joined([_with_endings(branch, context[:-1], depth + 1) for branch in branches])
         return f"{_text(items[:-1])}{last.written}{inner})", _NO_ENDING
     if _is_slash(last) and last.quantifier in ("", "?"):
-        if not is_own or not context[1:] or _spans_segments(context[-2]):
+        if not is_own or not context[1:] or _has_any_depth(context[:-1]):
             return _text(items), _NO_ENDING
         has_no_suffix = bool(last.quantifier) and _excludes_dots(context[-2])
         return _text(items[:-1]), _SLASH if has_no_suffix else _SLASH_OR_SUFFIX
-    if is_own and (last.written, last.quantifier) == (".", "*"):
-        is_directory = len(context) == 3 and _is_slash(context[1]) and not context[1].quantifier
-        if is_directory and items[1:] and items[-2] is context[1] and _ends_literally(context[0]):
-            return _text(items[:-2]), _BELOW_OR_SUFFIX
+    if _decides_slash(context):
         return _text(items), _NO_ENDING
-    return _text(items), _SLASH if _excludes_dots(last) else _SLASH_OR_SUFFIX
+    endings = _SLASH if _excludes_dots(last) else _SLASH_OR_SUFFIX
+    if is_own and last.quantifier == "*" and not last.branches and context[1:] and _is_slash(context[-2]):
+        return _text(items[:-1]), ("", *(f"{last.text}+{ending}" for ending in endings))  # /.env has no suffix
+    return _text(items), endings
 
 
 def _is_empty(item: _Item) -> bool:
@@ -157,7 +164,26 @@ def _matches(atom: _Item, character: str) -> bool:
 
 def _spans_segments(item: _Item) -> bool:
     """Whether an item ends with a run of characters that may be slashes, like ``.*``."""
+    if item.branches and item.quantifier in ("*", "+") and compile_regex(item.text).fullmatch("/a.b"):
+        return True
     return any(atom.quantifier and _matches(atom, "/") for atom in _last_atoms(item))
+
+
+def _has_any_depth(items: list[_Item]) -> bool:
+    """Whether a sequence ends with any number of arbitrary segments, like ``.*`` or ``.*/[^/]+``."""
+    others = [item for item in items if not _is_slash(item) and item.written not in _NOT_SLASH]
+    return bool(others) and _spans_segments(others[-1])
+
+
+def _decides_slash(items: list[_Item]) -> bool:
+    """Whether a sequence forbids a trailing slash, like ``.*[^/]``, or repeats it, like ``/([^/]+/)*``."""
+    last = items[-1]
+    if not items[1:]:
+        return False
+    if last.written in _NOT_SLASH and not last.quantifier:
+        return _spans_segments(items[-2])
+    is_repeated = last.quantifier == "+" or (last.quantifier == "*" and _is_slash(items[-2]))
+    return is_repeated and all(_is_slash(atom) and atom.quantifier in ("", "+") for atom in _last_atoms(last))
 
 
 def _excludes_dots(item: _Item) -> bool:
