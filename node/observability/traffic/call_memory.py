@@ -3,12 +3,10 @@
 Agents report totals, and times merge by their maximum. So adding the same calls twice changes nothing,
 and servers can exchange their records in any order.
 
-In ``/v1/mesh/seen``, a request has these fields.
-
-``LastSeen`` is when the last such request began. ``LastInFlight``, if present, is when one was last known to be in
-flight. ``Once`` is set if there was only one, and ``Dropped`` if some unknown requests did not fit into the record. A
-long or ambiguous path has a ``Start`` instead. With ``?unfolded``, a position becomes ``{any}`` only if a full table
-has required that.
+In ``/v1/mesh/seen``, a request's ``LastSeen`` is when the last such request began. ``LastInFlight``, if present, is
+when one was last known to be in flight. ``Once`` is set if there was only one, and ``Dropped`` if some unknown
+requests did not fit into the record. A long or ambiguous path has a ``Start`` instead. With ``?unfolded``, a
+position becomes ``{any}`` only if a full table has required that.
 """
 
 from collections.abc import Container, Iterable, Iterator

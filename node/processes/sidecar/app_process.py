@@ -1,7 +1,7 @@
 """Detects the exit of an app that its sidecar did not start.
 
-If the sidecar cannot see the application's process, for example because another user runs it, the ports stay open for
-nearly the whole period.
+If the sidecar cannot see the application's process, for example because another user runs it, its upstream ports
+stay open for nearly the whole drain period.
 """
 
 import asyncio

@@ -4,6 +4,9 @@ Each agent reports to its server the index of every view from which a proxy's ap
 (`node.agent.applied_reports`). It reports an index only once that is also in its cache. So a confirmation stays true
 if the proxy or the agent restarts, and an old report can only make a proxy look further behind than it is.
 
+Digests of the rows would not do instead of indexes: an old report would match again after an allow was added and
+deleted, while the proxy still had the allow.
+
 - `reports` keeps one server's reports in memory, and compares them with its state.
 - `scope` lists the affected proxies from the catalog.
 - `removed` lists those that have left the catalog, and may still have calls.

@@ -1,8 +1,8 @@
 """The record of a call, and the names of calls and faults. Pure.
 
 In the clean runs, a call has failed if it gets no reply, HTTP 403 or 5xx, or an error of the same kind in another
-protocol. A 404 or a violated constraint is an answer. The relay cannot tell a success from an error in the protocols
-under "Others", so their replies make an exploration incomplete. The setup of a PostgreSQL or Redis connection gets no
+protocol. A 404 or a violated constraint is an answer. The relay cannot tell a success from an error in an unknown
+protocol, so such replies make an exploration incomplete. The setup of a PostgreSQL or Redis connection gets no
 faults other than ``down``, and appears as ``connect`` if it fails.
 """
 
