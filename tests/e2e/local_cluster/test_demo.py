@@ -35,6 +35,7 @@ def _left_behind(marker: str) -> list[str]:
     return found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGHUP])  # SIGTERM goes the way of SIGHUP
 def test_an_interrupted_demo_cleans_up(number: signal.Signals, tmp_path: Path) -> None:
     directory = tmp_path / "demo"

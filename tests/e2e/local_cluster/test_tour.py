@@ -78,7 +78,6 @@ def test_calls_leave_an_unhealthy_replica(mesh, folders):
     assert hosts_reached(mesh) == {"client-1", "client-2"}
 
 
-@pytest.mark.quick
 def test_calls_leave_a_dead_host(mesh):
     with mesh.nodes["client-2"].kill(host=True):
         assert hosts_reached(mesh) == {"client-1"}
