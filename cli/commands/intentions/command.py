@@ -497,7 +497,7 @@ def check(args: Args) -> int:
     _warn_of_overrides(result)
     for problem in result.get("Unnamed", {}).values():
         note(f"Warning: {one_line(problem)}")
-    if result.get("Verdict", "denied") != "denied":
+    if "Revoked" in result or result.get("Verdict", "denied") != "denied":
         _warn_of_revocations(api, result, source, destination)
     return 0 if result["Allowed"] else 1
 

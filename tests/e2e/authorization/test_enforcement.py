@@ -267,8 +267,11 @@ async def test_a_narrow_token_gets_the_same_verdict_without_hidden_names(tmp_pat
 async def test_whoever_may_check_a_pair_learns_of_its_revocation(tmp_path: Path) -> None:
     async def revoked(source: str) -> list[str]:
         code, output = await mesh.lictor("intentions", "check", source, "db", token=token)
-        assert (code, "cannot tell" in output) == (0, False), output
-        return re.findall("the identity of (.*) is revoked", output)
+        names = re.findall("the identity of (.*) is revoked", output)
+        expected = (1, "Denied") if {source, "db"} & {*names} else (0, "Allowed")
+        assert (code, output.splitlines()[0], "cannot tell" in output) == (*expected, False), output
+        assert (await mesh.lictor("intentions", "check", "-json", source, "db", token=token))[0] == code
+        return names
 
     async with site(tmp_path, acl=True, clients=0) as mesh:
         await mesh.dc1.put("/v1/acl/policy", {"Name": "team", "Rules": 'service "db" { policy = "read" }'})
