@@ -22,12 +22,13 @@ async def has_ended(sidecar: ConnectedSidecar, node_address: str) -> bool:
     has_hung_up = not (sidecar.feed.is_closed or sidecar.unresponsive or sidecar.owner.is_envoy)
     if has_hung_up and sidecar.draining:
         return True
+    may_have_lost_address = has_hung_up and not sidecar.is_pid_visible
     row = sidecar.feed.proxy.row
     for delay_s in DELAYS_S:
         await asyncio.sleep(delay_s)
         if sidecar.is_pid_visible and not is_running(sidecar.owner.pid):
             return True
         port = await probe_port(row.address or node_address, row.port, PROBE_TIMEOUT_S)
-        if port is Port.REFUSES or (has_hung_up and port is Port.UNKNOWN):
+        if port is Port.REFUSES or (may_have_lost_address and port is Port.UNKNOWN):
             return True
     return False

@@ -34,6 +34,7 @@ from node.server.enforcement.verdicts import Verdict, verdicts_of, verdicts_of_r
 from raftstate.backoff import Backoff
 from raftstate.model.rows.catalog import ServiceInstance
 from raftstate.replica.replica import Replica
+from raftstate.state.recent import REMOVED_PROXIES_MAX
 
 log = logging.getLogger("lictor.server")
 
@@ -42,9 +43,9 @@ POLL_S_MAX = 0.1
 SERVER_TIMEOUT_S = 2.0
 FAILED_HOST_PROBE_S = 0.5
 REMOVED_PROXY_PROBE_S = 0.2
-"""Every command waits this long after a host was shut down, until the drain time ends."""
 UNUSED_PORT_PROBE_S = 0.05
-"""For a proxy that has never run. A firewall that drops the probe must not delay every command."""
+"""For a proxy that has never run, and a removed one whose port was silent before. Silence must not delay every
+command."""
 PROBES_MAX = 256
 """The ports that one read tries. The others count as silent."""
 
@@ -76,6 +77,8 @@ class Surveys:
         self._loop = asyncio.get_running_loop()
         self._recent: tuple[GetEnforcement, Enforcement] | None = None
         self._recent_until = 0.0
+        self._silent: set[tuple[str, tuple[str, int] | None]] = set()
+        """The nodes and addresses of the removed proxies whose last probe got no response."""
 
     async def run(self, question: GetEnforcement) -> Enforcement:
         """Return the state of the affected proxies. Raises RaftError if this server does not lead."""
@@ -113,13 +116,36 @@ class Surveys:
         while True:
             started_at = self._loop.time()
             found = await self._round(CompareApplied(question, pending), registered)
-            await _probe(found, ports)
+            round_s = self._loop.time() - started_at
+            await self._probe([item for items in found.values() for item in items], ports)
             verdicts |= {node: [_completed(item, ports) for item in items] for node, items in found.items()}
             pending = tuple(node for node in found if any(_state_of(item) in awaited for item in verdicts[node]))
             now = self._loop.time()
             if not pending or now >= deadline:
                 return [item for items in verdicts.values() for item in items]
-            await asyncio.sleep(min(max(backoff.next_s(), min(now - started_at, POLL_S_MAX)), deadline - now))
+            await asyncio.sleep(min(max(backoff.next_s(), min(round_s, POLL_S_MAX)), deadline - now))
+
+    async def _probe(self, verdicts: list[Verdict], ports: dict[tuple[str, int], Port]) -> None:
+        """Add the ports on which these verdicts depend, those of failed hosts first."""
+        timeouts_s = {
+            item.address: self._probe_timeout_s(item)
+            for item in verdicts
+            if item.address is not None and item.address not in ports
+        }
+        addresses = sorted(timeouts_s, key=lambda address: -timeouts_s[address])[: PROBES_MAX - len(ports)]
+        results = await asyncio.gather(*(probe_port(*address, timeouts_s[address]) for address in addresses))
+        ports.update(zip(addresses, results, strict=True))
+
+        probed = {(item.node, item.address) for item in verdicts if item.is_removed and item.address in ports}
+        if len(self._silent) > REMOVED_PROXIES_MAX:
+            self._silent.clear()
+        self._silent -= probed
+        self._silent |= {(node, address) for node, address in probed if address and ports[address] is Port.UNKNOWN}
+
+    def _probe_timeout_s(self, verdict: Verdict) -> float:
+        if verdict.is_removed and (verdict.node, verdict.address) not in self._silent:
+            return REMOVED_PROXY_PROBE_S
+        return FAILED_HOST_PROBE_S if verdict.status.reason is Reason.HOST_FAILED else UNUSED_PORT_PROBE_S
 
     async def _registered(self, scope: Scope) -> dict[str, list[ServiceInstance]]:
         """Return the affected proxies in the catalog, by node."""
@@ -195,22 +221,3 @@ def _state_of(verdict: Verdict) -> State | None:
 
 def _completed(verdict: Verdict, ports: dict[tuple[str, int], Port]) -> Verdict:
     return verdict if verdict.address is None else with_port(verdict, ports.get(verdict.address, Port.UNKNOWN))
-
-
-def _probe_timeout_s(verdict: Verdict) -> float:
-    if verdict.is_removed:
-        return REMOVED_PROXY_PROBE_S
-    return FAILED_HOST_PROBE_S if verdict.status.reason is Reason.HOST_FAILED else UNUSED_PORT_PROBE_S
-
-
-async def _probe(found: dict[str, list[Verdict]], ports: dict[tuple[str, int], Port]) -> None:
-    """Add the ports on which these verdicts depend, those of failed hosts first."""
-    timeouts_s = {
-        item.address: _probe_timeout_s(item)
-        for items in found.values()
-        for item in items
-        if item.address is not None and item.address not in ports
-    }
-    addresses = sorted(timeouts_s, key=lambda address: -timeouts_s[address])[: PROBES_MAX - len(ports)]
-    results = await asyncio.gather(*(probe_port(*address, timeouts_s[address]) for address in addresses))
-    ports.update(zip(addresses, results, strict=True))

@@ -1,13 +1,18 @@
 """A proxy counts for a denial from its start until it is known to have ended."""
 
+import os
 import socket
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from node.agent.proxy_config.cache.sidecars import Phase
+from node.agent.streams import proxy_ends
+from node.agent.streams.connected import StreamOwner
 from node.backend.port_probe import Port
+from node.server.enforcement import survey
 from raftstate.model.rows.catalog import SERF_HEALTH
 from tests.support.nodes.enforcing import Site, site
 from tests.support.promises import eventually
@@ -88,6 +93,46 @@ async def test_a_removed_proxy_is_named_and_fails_a_denial_only_while_it_accepts
 
         await mesh.dc1.put("/v1/config", {"Kind": "mesh", "DrainTimeout": "0s"})
         await eventually(lambda: mesh.lictor("intentions", "confirm"), equals=(0, "Enforced on 1 proxy\n"))
+
+
+async def test_a_removed_proxy_whose_port_was_silent_is_probed_only_briefly(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def probe(_address: str, _port: int, timeout_s: float) -> Port:
+        timeouts_s.append(timeout_s)
+        return answer
+
+    timeouts_s: list[float] = []
+    answer = Port.UNKNOWN
+    async with site(tmp_path) as mesh:
+        await start_both(mesh)
+        await leave(mesh)
+        monkeypatch.setattr(survey, "probe_port", probe)
+        for source in ("web", "job"):
+            code, output = await mesh.lictor("intentions", "create", "-deny", source, "db")
+            assert (code, HAS_LEFT in output) == (0, True), output
+        assert (timeouts_s[0], {*timeouts_s[1:]}) == (survey.REMOVED_PROXY_PROBE_S, {survey.UNUSED_PORT_PROBE_S})
+
+        answer = Port.ACCEPTS
+        assert HAS_LEFT in await mesh.behind(*DENY)
+        await mesh.behind(*DENY)
+        assert timeouts_s[-1] == survey.REMOVED_PROXY_PROBE_S
+
+
+@pytest.mark.parametrize("is_pid_visible", [False, True])
+async def test_a_silent_port_does_not_end_a_process_that_the_agent_sees(
+    monkeypatch: pytest.MonkeyPatch, *, is_pid_visible: bool
+) -> None:
+    async def probe(*_: object) -> Port:
+        return Port.UNKNOWN
+
+    monkeypatch.setattr(proxy_ends, "probe_port", probe)
+    feed = SimpleNamespace(is_closed=False, proxy=SimpleNamespace(row=SimpleNamespace(address="", port=21000)))
+    owner = StreamOwner(str(os.getpid()), 0.0)
+    sidecar: Any = SimpleNamespace(
+        feed=feed, owner=owner, unresponsive=False, draining=False, is_pid_visible=is_pid_visible
+    )
+    assert await proxy_ends.has_ended(sidecar, "127.0.0.1") is not is_pid_visible
 
 
 async def test_a_new_leader_knows_the_removed_proxies_without_their_reports(tmp_path: Path) -> None:
