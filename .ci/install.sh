@@ -61,12 +61,11 @@ finish_installing_programs() {
 install_debian_programs() {
     can_use_apt || return 0
     local servers=(dnsmasq-base etcd-server haproxy nats-server nginx-light pebble postgresql prometheus redis-server)
-    servers+=(mariadb-server)
     local clients=(bind9-dnsutils chromium-headless-shell curl etcd-client nghttp2-client postgresql-client redis-tools)
     local tools=(containernetworking-plugins faketime golang-go iproute2 iptables mmdebstrap nftables rpm)
     apt_install "${servers[@]}" "${clients[@]}" "${tools[@]}"
     apt_install busybox-static crun podman uidmap  # rootless containers
-    [ "$tier" = merge ] || apt_install default-jdk-headless puma ruby-railties tomcat10-common
+    [ "$tier" = merge ] || apt_install default-jdk-headless mariadb-server puma ruby-railties tomcat10-common
     unpack_kubernetes_runtime
     stop_debian_services
 }
