@@ -21,6 +21,8 @@ INCREASE_S_MIN = 0.05
 OUTLIERS = 2
 """Calls are slow only if they also are without this many of the slowest."""
 INSTANCE_FACTOR = 3.0
+POOL_BUSY_MIN = 0.5
+"""With fewer calls in flight on average, even a pool of one connection is mostly free."""
 BUCKET_FACTOR = 1.2
 """Two measurements of one call may fall into neighboring buckets."""
 REPORT_SKEW_S = 6.0
@@ -97,7 +99,7 @@ class _Upstream(NamedTuple):
     single_increase_s: float
     """The part of that by which one of its calls has slowed."""
     may_fill_pool: bool
-    """Whether its calls are slow, and twice as many as usual are in flight."""
+    """Whether its calls are slow, and enough are in flight: twice as many as usual, and `POOL_BUSY_MIN`."""
 
 
 def _time(seconds: float) -> str:
@@ -358,7 +360,8 @@ def _upstream(times: ServiceTimes, name: str, requests: Calls, usual_requests: U
     calls = counted.busy / counted.mean_s / requests_per_s if counted.count else 0.0
     single_s = min(total_s, hop.increase_s * min(1.0, calls))
     is_slow = hop.has_grown(counted.without_slowest(OUTLIERS) if counted.ended.count else counted, SLOW_FACTOR)
-    return _Upstream(hop, calls, usual_calls, total_s, single_s, is_slow and counted.busy >= SLOW_FACTOR * usual_busy)
+    is_busy = counted.busy >= max(SLOW_FACTOR * usual_busy, POOL_BUSY_MIN)
+    return _Upstream(hop, calls, usual_calls, total_s, single_s, is_slow and is_busy)
 
 
 def _possible_increase_s(times: ServiceTimes, upstream: _Upstream, requests: Calls) -> float:

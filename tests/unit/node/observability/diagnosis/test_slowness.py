@@ -128,6 +128,14 @@ async def test_each_cause_is_told_from_the_others(mesh: Mesh, rows: list[Waits],
     assert blamed(await mesh.ask(rows)) == expected
 
 
+async def test_an_upstream_that_is_mostly_idle_fills_no_pool(mesh: Mesh) -> None:
+    """A busy host has slowed the calls to ``db`` too, but they explain an eighth of the increase."""
+    mesh.usual = chain(0.045, 0.025, 0.005)
+    found = await mesh.ask(chain(0.77, 0.75, 0.08))
+    assert blamed(found) == "service web api"
+    assert found.lines[-1].startswith("also slower: api waits")
+
+
 async def test_a_lock_is_found_although_no_call_ends_and_reports_are_seconds_apart(mesh: Mesh) -> None:
     blocked = [*calls("api db", [], waiting=[11.0] * 4)[:1], *calls("api db", [], waiting=[15.0] * 4)[1:]]
     found = await mesh.ask([*calls("client api", [], waiting=[11.0] * 8), *blocked], "api db")
