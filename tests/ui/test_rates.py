@@ -75,7 +75,8 @@ async def test_a_large_graph_labels_only_the_edges_with_errors(empty: Node, page
 async def test_a_service_is_broken_down_and_its_uncounted_callers_are_named(empty: Node, page: Page) -> None:
     await register(empty, [instance("api", 1)])
     canary = Figures("v2", 4.0, 1.0, 0.0, 30.0, 90.0)
-    breakdown = ServiceBreakdown((canary,), uncounted=(UncountedCaller("old", "envoy", "it runs Envoy"),))
+    pooled = Figures("api-1", 0.0, 0.0, 0.0, 4.0, 8.0, tcp_only=True)
+    breakdown = ServiceBreakdown((canary,), (pooled,), uncounted=(UncountedCaller("old", "envoy", "it runs Envoy"),))
     await page.route("**/v1/mesh/breakdown/*", lambda route: route.fulfill(json=to_builtins(breakdown)))
     backend_of(empty).traffic = meshes.traffic(
         [meshes.pair("web", "api", 90, 9), meshes.pair("old", "api", 0.1, 800)]
@@ -87,6 +88,7 @@ async def test_a_service_is_broken_down_and_its_uncounted_callers_are_named(empt
     await expect_cells(page, "api", "Healthy", "90.1", "0 %", "11 ms")
     await page.get_by_role("link", name="cart_shop").click()
     await expect(row(page, "v2").locator("td")).to_have_text(["4", "25 %", "0 %", "30 ms", "90 ms"])
+    await expect(row(page, "api-1").locator("td")).to_have_text(["0", "0 %", "–", "4 ms", "8 ms"])
     await expect(page.get_by_role("region", name="Breakdown")).to_contain_text("old, because it runs Envoy")
 
 

@@ -78,11 +78,12 @@ def latency_cell(latency_ms: float) -> str:
 
 def figure_cells(row: Figures) -> tuple[str, ...]:
     """Return a row's name, followed by the `COLUMNS`."""
+    has_statuses = row["P99Ms"] and not row.get("TCPOnly")
     return (
         row["Name"] or "(none)",
         f"{row['CallsPerSecond']:.1f}",
         rate_cell(row["ErrorsPerSecond"]),
-        f"{row['ClientErrorsPerSecond']:.1f}" if row["P99Ms"] or row["ClientErrorsPerSecond"] else "-",
+        f"{row['ClientErrorsPerSecond']:.1f}" if has_statuses or row["ClientErrorsPerSecond"] else "-",
         latency_cell(row["P50Ms"]),
         latency_cell(row["P99Ms"]),
     )

@@ -826,6 +826,7 @@ class Figures(TypedDict):
     ClientErrorsPerSecond: float
     P50Ms: float
     P99Ms: float
+    TCPOnly: NotRequired[bool]
 
 
 class FindingEvent(TypedDict):

@@ -186,6 +186,16 @@ def proxy_waits(node: str, report: AgentTraffic, report_age_s: float, service: s
         yield ProxyWaits(node, instance, age_s, window)
 
 
+def tcp_waits_for(proxy: SidecarState, service: str) -> Iterator[tuple[Waits, float]]:
+    """Yield a proxy's TCP calls to a service that have ended, at either end, with the length of their window."""
+    if service.encode() not in proxy.waits:  # saves decoding the windows of most proxies
+        return
+    window = _window_of(proxy, proxy.waits_age_s) or WaitWindow()
+    for row in window.rows:
+        if row.is_tcp and row.destination == service and row.ended.counts:
+            yield row, window.elapsed_s
+
+
 def merged_parts(parts: Sequence[ServiceWaits | None]) -> ServiceWaits:
     """Sum the parts of all servers. A part is None if its server has not responded."""
     known = list(filter(None, parts))

@@ -4,10 +4,12 @@ import math
 import random
 from bisect import bisect_left
 
+import msgspec
 import pytest
 
+from cli.commands.observe.breakdown import figure_cells
 from node.backend.protocol.reports import AgentTraffic, PairTraffic, RecentBreakdown, SidecarState
-from node.observability.traffic.breakdown import breakdown_of
+from node.observability.traffic.breakdown import Figures, breakdown_of
 from node.observability.traffic.breakdown_ledger import BreakdownWindow
 from node.observability.traffic.history import History, service_history
 from node.observability.traffic.merge import service_latencies
@@ -17,10 +19,12 @@ from proxy.clusters.balancer import Balancer
 from proxy.clusters.breakdown import BreakdownCounters
 from proxy.http.counters import HttpCounters
 from proxy.http.outcomes import CLIENT_ERROR, ERROR, SUCCESS
-from raftstate.model.proxy.breakdown import BY_SUBSET, DENIED, NAMES_MAX, OTHERS, BreakdownRow
+from raftstate.model.proxy.breakdown import BY_INSTANCE, BY_SUBSET, DENIED, NAMES_MAX, OTHERS, BreakdownRow
 from raftstate.model.proxy.permissive import PlaintextCaller, PlaintextReport
+from raftstate.model.proxy.waits import Waits, WaitWindow
 from raftstate.model.values.latency import LATENCY_BOUNDS_S, Histogram
 from raftstate.model.values.outcomes import Outcomes
+from raftstate.model.wire import to_msgpack
 
 NOW = 3_000_010.0
 
@@ -80,10 +84,37 @@ async def test_rows_are_bounded_and_lose_no_call() -> None:
         rows = tuple(counters.take())
         assert (len(rows), counters.take()) == (2 * NAMES_MAX + 3, [])
         proxies.append(SidecarState(caller, caller, True, breakdowns=(RecentBreakdown("api", 1.0, rows),)))
-    breakdown = await breakdown_of([AgentTraffic(sidecars=tuple(proxies))], "api")
+    breakdown = await breakdown_of([("n1", AgentTraffic(sidecars=tuple(proxies)))], "api")
     for table in (breakdown.instances, breakdown.routes):
         assert [row.name for row in table[NAMES_MAX:]] == [OTHERS]
         assert sum(row.calls_per_second for row in table) == 2000
+
+
+async def tcp_tables(*counted: BreakdownRow) -> list[tuple[str, ...]]:
+    """Return the rows of subsets and instances. ``web`` waits 0.8 s for ``db``, which responds in 20 ms."""
+    sent = Waits("web", "db", False, True, Histogram.of([0.8]))
+    elsewhere = Waits("web", "db2", False, True, Histogram.of([9.0]))
+    received = Waits("web", "db", True, True, Histogram.of([0.02]))
+    parts = (RecentBreakdown("db", 1.0, counted),)
+    web = SidecarState("web", "web-1", True, breakdowns=parts, waits=to_msgpack(WaitWindow(9, (sent, elsewhere))))
+    db = SidecarState("db", "db-1", True, waits=to_msgpack(WaitWindow(9, (received,))))
+    found = await breakdown_of([("n1", AgentTraffic(sidecars=(web, db)))], "db")
+    return [cells(row) for row in (*found.subsets, *found.instances)]
+
+
+def cells(row: Figures) -> tuple[str, ...]:
+    name, calls, _, client_errors, _, p99 = figure_cells(msgspec.to_builtins(row))
+    return name, calls, client_errors, p99
+
+
+async def test_a_tcp_service_has_its_waits_even_without_a_new_connection() -> None:
+    assert await tcp_tables() == [("(none)", "0.0", "-", "810.3"), ("db-1 on n1", "0.0", "-", "20.5")]
+
+
+async def test_tcp_waits_are_neither_given_to_a_subset_nor_mixed_with_requests() -> None:
+    subset = BreakdownRow("db", BY_SUBSET, "v2", Outcomes(3))
+    instance = BreakdownRow("db", BY_INSTANCE, "db-1 on n1", Outcomes(3, latency=Histogram.of([0.8])))
+    assert await tcp_tables(subset, instance) == [("v2", "3.0", "-", "-"), ("db-1 on n1", "3.0", "0.0", "810.3")]
 
 
 def test_an_error_counts_against_its_subset_even_if_it_is_marked_as_a_denial() -> None:

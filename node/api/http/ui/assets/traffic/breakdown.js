@@ -23,7 +23,7 @@ export function figuresTable(title, open) {
       { title, cell: (row) => h("bdi", {}, row.Name || "(none)"), sort: (row) => row.Name },
       { title: "Calls/s", cell: (row, gap) => figure(gap, row.CallsPerSecond, rate), sort: (row) => -row.CallsPerSecond, end: true, short: true },
       { title: "Errors", cell: (row, gap) => figure(gap, errorShare(row), colouredShare), sort: (row) => -errorShare(row), end: true, short: true },
-      { title: "4xx", cell: (row, gap) => figure(gap, row.P99Ms || row.ClientErrorsPerSecond ? row.ClientErrorsPerSecond / row.CallsPerSecond : undefined, share), end: true, wide: true, short: true },
+      { title: "4xx", cell: (row, gap) => figure(gap, (row.P99Ms && !row.TCPOnly) || row.ClientErrorsPerSecond ? row.ClientErrorsPerSecond / row.CallsPerSecond : undefined, share), end: true, wide: true, short: true },
       { ...latencyColumn("p50", "P50Ms"), wide: true },
       latencyColumn("p99", "P99Ms"),
     ],
