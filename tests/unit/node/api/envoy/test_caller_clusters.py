@@ -136,3 +136,19 @@ def test_only_callers_with_a_rule_for_an_instance_wait_for_the_handshake(envoy: 
     assert waiting() == [False, False, False]
     envoy.change(intentions=(ALLOW, OTHER, Intention("web-1", "backend", source_service="WEB", action="deny")))
     assert waiting() == [False, True, True], "api, web and the default chain"
+
+
+@pytest.mark.parametrize("others", [(ALLOW, OTHER), (OTHER,)], ids=["alone", "with a denial"])
+def test_a_handshake_admits_a_service_only_after_its_instances_are_told_apart(
+    envoy: Envoy, others: tuple[Intention, ...]
+) -> None:
+    """Otherwise the service's denied instances reach the app through the default chain, and stay connected."""
+    default_proxy = envoy.session._resources[types.LISTENER][types.MESH_LISTENER]["filter_chains"][-1]["filters"][-1]
+    envoy.change(intentions=(*others, Intention("shop-1", "backend", source_service="shop", action="allow")))
+    steps = [envoy.step() for _ in range(6)]
+
+    def step_of(name: str) -> int:
+        return next(number for number, names in enumerate(steps) if name in names)
+
+    assert step_of(default_proxy["name"]) < step_of(types.INBOUND_TRUST_SECRET) <= step_of(types.MESH_LISTENER)
+    assert envoy.session.is_inbound_settled
