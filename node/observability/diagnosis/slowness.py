@@ -292,11 +292,7 @@ class Search:
             return
         self.notes += (_also(item.hop) for item in slower[:LISTED_MAX])
         self.notes += (line for item in upstreams for line in _uncounted(times, item.hop))
-        if (
-            busiest
-            and busiest.total_increase_s >= increase_s / 2
-            and busiest.calls >= 2 * max(busiest.usual_calls, 1)
-        ):
+        if busiest and _more_calls_explain(busiest, increase_s):
             self._blame_calls(busiest)
         elif times.hidden:
             self.lines.append(f"cannot see beyond {name}: the token may not read all services that it calls")
@@ -321,12 +317,23 @@ def _explains(upstream: _Upstream, increase_s: float, usual: Usual) -> bool:
     if upstream.single_increase_s >= increase_s / 3:
         return True
     # A slow upstream also makes requests wait for a pool or a thread, which looks like the service's own time.
-    if upstream.may_fill_pool and upstream.single_increase_s >= max(SLOW_FACTOR * usual.mean_s, INCREASE_S_MIN):
+    is_large = upstream.single_increase_s >= max(SLOW_FACTOR * usual.mean_s, INCREASE_S_MIN)
+    if upstream.may_fill_pool and is_large and not _is_slowed_by_more_calls(upstream, increase_s):
         return True
     # Each request makes several calls, which may add up.
     has_doubled = hop.usual and hop.pair.calls.without_slowest(OUTLIERS).mean_s >= SLOW_FACTOR * hop.usual.mean_s
     sum_s = min(upstream.total_increase_s, hop.increase_s * min(upstream.calls, upstream.usual_calls))
     return bool(has_doubled) and sum_s >= increase_s / 2
+
+
+def _more_calls_explain(upstream: _Upstream, increase_s: float) -> bool:
+    return upstream.total_increase_s >= increase_s / 2 and upstream.calls >= 2 * max(upstream.usual_calls, 1)
+
+
+def _is_slowed_by_more_calls(upstream: _Upstream, increase_s: float) -> bool:
+    """Whether the number of calls explains the increase, and has grown by a greater factor than their time."""
+    factor = upstream.calls / max(upstream.usual_calls, 1)
+    return _more_calls_explain(upstream, increase_s) and not upstream.hop.has_grown(upstream.hop.pair.calls, factor)
 
 
 def _also(hop: Hop) -> str:

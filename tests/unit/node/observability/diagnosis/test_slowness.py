@@ -136,6 +136,16 @@ async def test_an_upstream_that_is_mostly_idle_fills_no_pool(mesh: Mesh) -> None
     assert found.lines[-1].startswith("also slower: api waits")
 
 
+@pytest.mark.parametrize(("count", "db_s", "kind"), [(12, 0.16, "calls"), (4, 0.5, "service")])
+async def test_of_more_calls_and_slower_calls_the_greater_change_is_blamed(
+    mesh: Mesh, count: int, db_s: float, kind: str
+) -> None:
+    """Many calls load their destination. But an application also repeats calls that have timed out."""
+    mesh.usual = chain(0.06, 0.05, 0.03)
+    found = await mesh.ask([*chain(2.0, 2.0)[:4], *calls("api db", [db_s] * 50 * count)])
+    assert blamed(found) == f"{kind} api db"
+
+
 async def test_a_lock_is_found_although_no_call_ends_and_reports_are_seconds_apart(mesh: Mesh) -> None:
     blocked = [*calls("api db", [], waiting=[11.0] * 4)[:1], *calls("api db", [], waiting=[15.0] * 4)[1:]]
     found = await mesh.ask([*calls("client api", [], waiting=[11.0] * 8), *blocked], "api db")
