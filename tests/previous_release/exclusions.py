@@ -9,6 +9,7 @@ _OLD_PROGRAM = "it needs running programs of a release that is no longer support
 EXCLUSIONS = {
     "commands/test_apply_before_finalizing.py": _OLD_PROGRAM,
     "datacenters/test_linked_revocations.py": _IN_PROCESS,
+    "envoy/test_envoy_jwt.py::test_head_needs_the_jwt_of_get": "it expects a later allow to exempt HEAD from a JWT",
     "local_cluster/test_demo.py::test_readmes_first_command_from_a_fresh_clone_as_a_plain_user": (
         "it installs its own release"
     ),

@@ -57,6 +57,7 @@ PERMISSIONS = [
     {"Action": "deny", "HTTP": {"PathPrefix": "/closed"}},
     {"Action": "deny", "HTTP": {"Methods": ["DELETE"]}},
     {"Action": "allow", "HTTP": {"PathPrefix": "/app/admin/open", "Methods": ["GET"]}},
+    {"Action": "allow", "HTTP": {"PathPrefix": "/app/admin/ready", "Methods": ["HEAD"]}},
     {"Action": "allow", "HTTP": {"PathPrefix": "/app/admin", "Methods": ["GET"]}, "JWT": LOGIN},
     {"Action": "allow", "HTTP": {"PathPrefix": "/app/admin/health", "Methods": ["HEAD"]}},
     {"Action": "allow", "HTTP": {"PathPrefix": "/app"}},
@@ -189,13 +190,14 @@ def test_a_denial_that_no_token_could_lift_has_no_challenge(get: Get) -> None:
             assert (status, headers.get("www-authenticate")) == (403, None), (method, path, sent)
 
 
-def test_head_needs_the_jwt_of_get_unless_its_permission_names_head(get: Get) -> None:
+def test_head_needs_the_jwt_of_get_unless_an_earlier_permission_allows_it(get: Get) -> None:
     served, _ = get("HEAD", "/app")
     assert served not in (0, 401, 403)
     assert get("HEAD", "/app/admin")[0] == get("HEAD", "/app/admin;v=1/users")[0] == 401
     assert get("POST", "/app/admin", **{"X-HTTP-Method": "head"})[0] == 401
     assert get("HEAD", "/app/admin", authorization=f"Bearer {token()}")[0] == served
-    assert get("HEAD", "/app/admin/health")[0] == get("HEAD", "/app/admin/open")[0] == served
+    assert get("HEAD", "/app/admin/ready")[0] == get("HEAD", "/app/admin/open")[0] == served
+    assert get("HEAD", "/app/admin/health")[0] == 401, "a later permission is no exception"
 
 
 def test_every_provider_verifies_a_jwt_before_it_is_removed(get_with_two_providers: Get) -> None:
