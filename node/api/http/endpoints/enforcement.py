@@ -81,7 +81,7 @@ async def enforcement(ctx: Context, request: web.Request) -> web.StreamResponse:
     return json_response(report_of(enforced, problems, result.index, is_strict=question.awaits_down))
 
 
-class ChangeBody(Wire, frozen=True):
+class ChangedObject(Wire, frozen=True):
     """The change of one object, as in the history."""
 
     object: str = ""
@@ -90,11 +90,11 @@ class ChangeBody(Wire, frozen=True):
 
 
 @routes.add(
-    "PUT", "/v1/internal/ui/enforcement-scope", access=FILTER, body=list[ChangeBody], response=list[list[str]]
+    "PUT", "/v1/internal/ui/enforcement-scope", access=FILTER, body=list[ChangedObject], response=list[list[str]]
 )
 async def enforcement_scope(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The parameters of ``connect/enforcement`` that cover these changes, for the web UI. It reads no state."""
-    changes = await body_as(ctx, request, list[ChangeBody])
+    changes = await body_as(ctx, request, list[ChangedObject])
     try:
         scope = union(of_change(*item.object.partition("/")[::2], item.before, item.after) for item in changes)
         return json_response(scope.params())
