@@ -13,13 +13,12 @@ from raftstate.model.rows.acl import ANONYMOUS_ID, NodeIdentity, Policy, Role, S
 from raftstate.model.rows.acl import expired as has_expired
 from raftstate.model.rows.certificates import Revocation
 from raftstate.model.rows.cluster_settings import ClusterSetting
-from raftstate.model.rows.hosts import Host, host_id_in, host_pattern, is_expulsion_reason
+from raftstate.model.rows.hosts import Host, host_id_in, host_pattern
 from raftstate.model.rows.intention import ALLOW_ALL, DENY, DENY_ALL, Intention, rule_of
 from raftstate.model.wire import Wire
 from raftstate.state.intentions import sides_of
 
 _DEFAULT_POLICIES = ("cluster.default_intention_policy", "cluster.acl_default_policy")
-_SUBJECT_FLAGS = {"instance": "-service-id", "service": "-service", "serial": "-serial"}
 _HIDDEN_SECRETS = ("", "<hidden>")
 
 
@@ -82,26 +81,6 @@ class AclObject(Wire, frozen=True):
 
 
 # -- revocations -----------------------------------------------------------------------------------------------------
-
-
-def revocations(saved: Iterable[Revocation], current: Iterable[Revocation]) -> list[Repeat]:
-    """Return the revocations that the snapshot lacks. A restore keeps those of expelled hosts."""
-    kept = {_revocation_key(row) for row in saved}
-    lost = (row for row in current if _revocation_key(row) not in kept and not is_expulsion_reason(row.reason))
-    lost = (row for row in lost if not row.is_expired)  # another row has the operator's reason
-    return list(dict.fromkeys(map(_revoke, lost)))  # an instance on one node has a row for each certificate
-
-
-def _revocation_key(row: Revocation) -> tuple[str, ...]:
-    return row.kind, row.value, row.node or row.service
-
-
-def _revoke(row: Revocation) -> Repeat:
-    if row.node:
-        subject: tuple[str, ...] = ("-service-id", row.service_id, "-node", row.node)
-    else:
-        subject = (_SUBJECT_FLAGS.get(row.kind, row.kind), row.value, *_flag("-service", row.service))
-    return Repeat("identity revoke", (*subject, *_flag("-reason", row.reason)), f"revocation/{subject[1]}")
 
 
 def _flag(name: str, value: str) -> tuple[str, ...]:

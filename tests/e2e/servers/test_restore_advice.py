@@ -8,9 +8,7 @@ import pytest
 
 from cli.main import main
 from node.server.membership.forced_recovery import RECOVERY_FILE, force_members, parse_peers
-from raftstate.state import levels
 from raftstate.state.cluster_settings import stored_settings
-from raftstate.state.commands import KVSet
 from tests.support.nodes.federation import federation
 from tests.support.promises import eventually
 
@@ -131,15 +129,6 @@ async def test_only_the_changes_that_the_backup_has_not_seen_are_listed(operator
     said = await operator.restore_newer()
     assert commands_in(said) == ["lictor settings set default_intention_policy deny"]
     assert "dropped" not in said
-
-
-async def test_revocations_are_listed_while_the_feature_level_does_not_keep_them(operator):
-    backend = operator.dc.servers[SERVER].core.backend
-    await backend.apply(KVSet(levels.HOLD_KEY, b"3600"))
-    await backend.apply(KVSet(levels.KEY, b"9"))
-    await operator.run("snapshot save", operator.directory / "newer.snap")
-    await operator.run("identity revoke", "-service", "leaked")
-    assert commands_in(await operator.restore_newer()) == ["lictor identity revoke -service leaked"]
 
 
 async def test_a_default_that_denies_again_after_the_recovery_is_listed(operator):

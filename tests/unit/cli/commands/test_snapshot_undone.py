@@ -14,15 +14,13 @@ from cli.commands.snapshot import undone
 from cli.commands.snapshot.undone import AclObject
 from cli.main import main
 from raftstate.model.rows.acl import Token
-from raftstate.model.rows.certificates import EXPIRED_REASON, Revocation
 from raftstate.model.rows.cluster_settings import ClusterSetting
-from raftstate.model.rows.hosts import Host, accessor_id_for, expulsion_reason, host_pattern
+from raftstate.model.rows.hosts import Host, accessor_id_for
 from raftstate.model.rows.intention import HTTPMatch, Intention, Permission, as_stored
 from raftstate.state import commands as c
 from raftstate.storage.snapshot_format import SnapshotEncoder, SnapshotHeader
 from tests.support.api.acl import ROOT, guarded, token_with
 from tests.support.api.http_api import Node
-from tests.support.state.log import at_level
 from tests.unit.node.api.http.acl.support_acl_api import get, put
 
 HOSTILE = "it's $(touch x)\nlictor leave"
@@ -61,18 +59,6 @@ def test_only_changes_that_may_have_denied_a_call_are_listed(saved: str, current
     before = [as_stored(row) for row in [RULES[saved]] if row]
     lines = script(undone.intentions(before, filter(None, [RULES[current]]), has_deletions=True))
     assert [line.partition("lictor intentions ")[2] for line in lines] == ([expected] if expected else [])
-
-
-def test_each_revocation_is_listed_once_unless_the_restore_keeps_it() -> None:
-    old = Revocation("service", "old")
-    on_node = [Revocation("serial", serial, node="n1", service_id="web-1") for serial in ("01", "02")]
-    expelled = Revocation("serial", host_pattern("ab" * 8), reason=expulsion_reason("n2"))
-    on_node.append(Revocation("serial", "03", reason=EXPIRED_REASON, node="n1", service_id="web-1"))
-    current = [old, *on_node, expelled, Revocation("instance", "web-2", "web", reason="key copied")]
-    assert script(undone.revocations([old], current)) == [
-        "lictor identity revoke -service-id web-1 -node n1",
-        "lictor identity revoke -service-id web-2 -service web -reason 'key copied'",
-    ]
 
 
 def test_a_token_is_listed_only_if_its_secret_would_work_again() -> None:
@@ -123,7 +109,6 @@ async def test_the_listed_commands_repeat_what_was_undone(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with guarded(tmp_path) as node:
-        at_level(node.backend.machine, 9)  # from level 10, revocations need no repeating
         secret = await token_with(node.backend, 'key "a" { policy = "read" }', description=HOSTILE)
         token = await get(node, "/v1/acl/token/self", secret)
         for source in ("web", "cron", "batch"):
@@ -136,7 +121,6 @@ async def test_the_listed_commands_repeat_what_was_undone(
         await put(node, "/v1/connect/intentions/exact?source=web&destination=api", {"Permissions": permissions})
         await put(node, "/v1/connect/intentions/exact?source=cron&destination=api", {"Action": "deny"})
         await node.backend.apply(c.DeleteIntention(source="batch", destination="api"))
-        await node.backend.apply(c.Revoke("service", "batch", reason="it's gone"))
         await node.backend.apply(c.DeleteToken(token["AccessorID"]))
         await node.backend.apply(c.DeletePolicy(token["Policies"][0]["ID"]))
         expected = await access_of(node)
