@@ -74,7 +74,7 @@ class AppHttp2Connection(Http2Connection):
         """Send a request to the app, or queue it until a connection has room or learns its stream limit."""
         connection_expected = self._connecting or (self.now < self._connect_after and len(self._app_connections) > 0)
         for app in self._app_connections:
-            if app.has_many_resets:
+            if app.has_many_resets_for_app:
                 app.going_away = True
                 self._unflushed.add(app)
             elif app.accepts_requests:

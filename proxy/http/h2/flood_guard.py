@@ -53,9 +53,13 @@ class SentResets:
         if not is_answered:
             self._unanswered += 1
 
+    def risks_disconnection_by_app(self, open_streams: int) -> bool:
+        """Whether nghttp2 might take this for a flood if it gets one more stream, and all are cancelled."""
+        return self._recent + open_streams + 1 > NGHTTP2_RESETS_MAX
+
     def risks_disconnection(self, open_streams: int) -> bool:
-        """Whether a server might take this for a flood if it gets one more stream, and all are cancelled."""
-        if self._recent + open_streams + 1 > NGHTTP2_RESETS_MAX:
+        """The same for a server that may also be a sidecar."""
+        if self.risks_disconnection_by_app(open_streams):
             return True
         if self._unanswered < RESETS_UNCHECKED:
             return False

@@ -137,6 +137,11 @@ class Http2UpstreamConnection(Upstream):
         """Whether further requests need another connection, so that their cancellation cannot end this one."""
         return self._resets.risks_disconnection(len(self.exchanges))
 
+    @property
+    def has_many_resets_for_app(self) -> bool:
+        """Like `has_many_resets`, if the server is known to be no sidecar."""
+        return self._resets.risks_disconnection_by_app(len(self.exchanges))
+
     # Upstream
 
     def sendable_bytes(self, stream_id: int) -> int:
