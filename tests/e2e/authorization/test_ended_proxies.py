@@ -63,6 +63,7 @@ async def remove_by_force(mesh: Site) -> None:
 
 async def drain_without_agent(mesh: Site) -> None:
     await deregister(mesh)
+    await mesh.enforced("intentions", "confirm", on="2 proxies")  # the agent has reported the draining proxy
     await fail_agent(mesh)
 
 
