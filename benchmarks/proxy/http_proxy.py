@@ -57,7 +57,7 @@ CASES = {
 }
 
 
-def _stop(process: subprocess.Popen[bytes]) -> None:
+def stop(process: subprocess.Popen[bytes]) -> None:
     process.terminate()
     try:
         process.wait(10)
@@ -93,7 +93,7 @@ def lictor(stack: contextlib.ExitStack, name: str, checkout: Path, app_port: int
     def start(words: str, *more: str) -> subprocess.Popen[bytes]:
         command = [sys.executable, "-m", "cli", *words.split(), *more]
         process = subprocess.Popen(command, cwd=directory, env=environment, stdout=subprocess.DEVNULL)
-        stack.callback(_stop, process)
+        stack.callback(stop, process)
         return process
 
     ports = {"http": api, "server": free_port(), "dns": -1, "grpc": -1}
@@ -114,7 +114,7 @@ def haproxy(stack: contextlib.ExitStack, directory: Path, app_port: int) -> Prod
     ca = TestCA()
     pair, edge = data_plane.haproxy(directory, ca, app_port, protocol=HTTP), gateway.haproxy(directory, ca, app_port)
     for process in (*pair.processes, *edge.processes, *edge.beside):
-        stack.callback(_stop, process)
+        stack.callback(stop, process)
     return Product(
         Target("HAProxy", pair.port, pair.processes), Target("HAProxy", edge.port, [*edge.processes, *edge.beside])
     )
@@ -143,7 +143,7 @@ def main() -> None:
     with contextlib.ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         ports, server = data_plane.nginx(directory)
-        stack.callback(_stop, server)
+        stack.callback(stop, server)
         products = [lictor(stack, "Lictor", ROOT, ports[HTTP]), haproxy(stack, directory, ports[HTTP])]
         products += [lictor(stack, str(folder), folder.resolve(), ports[HTTP]) for folder in options.checkout]
         for product in products:

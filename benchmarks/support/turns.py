@@ -20,7 +20,9 @@ from benchmarks.support.cpu_time import cpu_s
 CPU = "CPU µs"
 ELAPSED = "elapsed µs"
 RATE = "per s"
+MEDIAN = "median ms"
 P99 = "p99 ms"
+_QUANTILES = {MEDIAN: 0.5, P99: 0.99}
 NO_DIFFERENCE = "no clear difference"
 PRECISION = 0.05
 WARM_UP_ROUNDS = 2
@@ -93,12 +95,12 @@ class Meter:
 
 
 def value_of(turns: Sequence[Turn], measure: str) -> float:
-    """Return a cost per operation, the rate or the 99th percentile, of all turns together."""
+    """Return a cost per operation, the rate or a percentile of the latencies, of all turns together."""
     if measure == RATE:
         return 1e6 / value_of(turns, ELAPSED)
-    if measure == P99:
+    if measure in _QUANTILES:
         ordered = sorted(latency for turn in turns for latency in turn.latencies_s)
-        return 1e3 * ordered[int(0.99 * len(ordered))]
+        return 1e3 * ordered[int(_QUANTILES[measure] * len(ordered))]
     return sum(turn.costs[measure] for turn in turns) / sum(turn.operations for turn in turns)
 
 
@@ -162,7 +164,7 @@ def compare(
         for name, turns in taken.items():
             value = value_of(turns, measure)
             columns[f"{name} {measure}"] = value
-            cells.append(f"{name} {value:,.1f}")
+            cells.append(f"{name} {value:,.{1 if value >= 10 else 3}f}")
         for ours, theirs in pairs:
             ratio = ratio_of(taken[ours], taken[theirs], measure)
             columns.update(zip(ratio_columns(f"{ours}/{theirs} {measure}"), ratio, strict=True))
