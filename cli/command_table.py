@@ -22,6 +22,8 @@ class TopLevel(NamedTuple):
     module: str
     """Its module in `cli.commands`, which is imported only when the command runs."""
     summary: str
+    subcommand_modules: tuple[str, ...] = ()
+    """Further modules, which only their own subcommands and the help need."""
 
 
 GROUPS = {
@@ -46,7 +48,9 @@ GROUPS = {
         "services": TopLevel("setup.services", "Add, register, deregister, list and inspect services"),
         "catalog": TopLevel("catalog.command", "List nodes, services, instances and datacenters"),
         "connect": TopLevel(
-            "connect.command", "Run a sidecar proxy, or print the environment variables for its upstreams"
+            "connect.command",
+            "Run a sidecar proxy, or print the environment variables for its upstreams",
+            ("connect.envoy", "connect.expose", "connect.redirect"),
         ),
         "exec": TopLevel("connect.exec", "Run a command in the private network of a service on this host"),
         "gateway": TopLevel("connect.gateway", "Run an ingress or egress gateway"),
@@ -132,12 +136,23 @@ CONSUL_MODULES = {"tls": "certificates.tls_consul"}
 """The modules to use instead when run as ``consul``, for commands whose files and flags differ in Consul."""
 
 
-def load(word: str) -> dict[str, Command]:
-    """Import a top-level command's module and return its subcommands by full name."""
+def load_for(word: str, argv: Sequence[str]) -> dict[str, Command]:
+    """Return the commands among which these arguments select. A sidecar keeps all that it imports in memory."""
+    commands = load(word, is_whole=False)
+    if argv and (argv[0].startswith("-") or f"{word} {argv[0]}" in commands):
+        return commands
+    return load(word)
+
+
+def load(word: str, *, is_whole: bool = True) -> dict[str, Command]:
+    """Import a top-level command's modules and return its subcommands by full name."""
     module = TOP_LEVEL_COMMANDS[word].module
     if called_as_consul():
         module = CONSUL_MODULES.get(word, module)
-    commands: Commands = importlib.import_module(f"cli.commands.{module}").commands
+    modules = (module, *TOP_LEVEL_COMMANDS[word].subcommand_modules) if is_whole else (module,)
+    commands = Commands()
+    for name in modules:
+        commands |= importlib.import_module(f"cli.commands.{name}").commands
     return {name: command for name, command in commands.items() if name.partition(" ")[0] == word}
 
 

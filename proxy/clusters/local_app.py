@@ -8,7 +8,6 @@ from proxy.clusters.app_channel import AppChannel
 from proxy.clusters.loopback_fallback import LoopbackFallback
 from proxy.clusters.remote_source import RemoteSource
 from proxy.config.configuration import Configuration
-from proxy.net.namespace import NamespaceLink
 from proxy.net.poller import Poller
 from proxy.net.reachable import accepts_connections, probe_port
 from proxy.net.tasks import Tasks
@@ -16,6 +15,7 @@ from proxy.net.tcp import SocketSource, TcpTransport, numeric_address
 from raftstate.lookups import resolve
 from raftstate.model.proxy.sidecar import ProbeResult, SidecarSelf
 from raftstate.model.values.address import LOOPBACK
+lazy from proxy.net.namespace import NamespaceLink
 
 _APP_DOWN = "app-down"
 

@@ -8,12 +8,12 @@ import socket
 from time import monotonic
 
 from proxy.net.listening import bound_addresses
-from proxy.net.namespace import NamespaceLink
 from proxy.net.own_address import own_address
 from raftstate.model.proxy.caller_address import FALLBACK_SOURCE
 from raftstate.model.proxy.sidecar import SidecarSelf
 from raftstate.model.proxy.transparent import PLACEHOLDER_V4, PLACEHOLDER_V6
 from raftstate.model.values.address import WILDCARD_ADDRESSES, is_loopback
+lazy from proxy.net.namespace import NamespaceLink
 
 CACHE_S = 1.0
 _IP_FREEBIND = 15

@@ -8,12 +8,12 @@ from proxy.clusters.gateway_dialer import paths_to
 from proxy.clusters.local_app import probe_app
 from proxy.clusters.probe import probe_instances
 from proxy.config.configuration import Configuration
-from proxy.net.namespace import NamespaceLink
 from proxy.net.reachable import start_polls
 from proxy.net.tasks import Tasks
 from raftstate.model.proxy.host_partition import is_cut_off
 from raftstate.model.proxy.sidecar import Endpoint, ProbeReport, ProbeRequest, ProbeResult
 from raftstate.model.values.address import LOOPBACK, host_port
+lazy from proxy.net.namespace import NamespaceLink
 
 
 class Prober:

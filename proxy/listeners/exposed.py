@@ -18,7 +18,6 @@ from proxy.http.options import HttpOptions
 from proxy.listeners.socket_store import SocketStore
 from proxy.net.acceptor import Acceptor
 from proxy.net.channel import Channel
-from proxy.net.namespace import NamespaceLink
 from proxy.net.tcp import TcpTransport
 from proxy.router.app_client import AppClient
 from proxy.router.h1_app import AppHttp1Connection
@@ -26,6 +25,7 @@ from proxy.router.h2_app import AppHttp2Connection
 from raftstate.model.proxy.expose import CONNECTIONS_MAX, IDLE_S, ExposedPath
 from raftstate.model.proxy.sidecar import SidecarSelf
 from raftstate.model.values.address import host_port
+lazy from proxy.net.namespace import NamespaceLink
 
 log = logging.getLogger("lictor.proxy.exposed")
 

@@ -6,11 +6,9 @@ from proxy.admission.traffic import InboundTraffic
 from proxy.clusters.local_app import ServiceCluster
 from proxy.clusters.session_pool import SessionPool
 from proxy.config.configuration import Configuration
-from proxy.listeners.namespace_sockets import NamespaceSockets
 from proxy.listeners.ports import ListenerPorts
 from proxy.listeners.socket_store import SocketStore
 from proxy.net.memory_budget import MemoryBudget
-from proxy.net.namespace import NamespaceLink
 from proxy.net.poller import Poller
 from proxy.net.tasks import Tasks
 from proxy.roles.options import SidecarOptions
@@ -18,6 +16,8 @@ from proxy.roles.upstreams import Upstreams
 from proxy.router.mirror import Mirrors
 from proxy.telemetry.calls import CallTelemetry
 from proxy.telemetry.metrics import Metrics
+lazy from proxy.listeners.namespace_sockets import NamespaceSockets
+lazy from proxy.net.namespace import NamespaceLink
 
 
 class ProxyContext:

@@ -12,9 +12,8 @@ from cli.api.client import API_FLAGS, Api
 from cli.api.connection import token_file_of
 from cli.api.named_ports import ports_flag, warn_about_upstream_ports
 from cli.api.own_agent import flag_values, needs_own_agent
-from cli.commands.connect import envoy, expose, shared
 from cli.commands.connect import proxy as proxy_command
-from cli.commands.connect import redirect as redirect_command
+from cli.commands.connect import shared
 from cli.commands.connect.host_token import with_host_token
 from cli.commands.connect.namespace import FLAGS as NAMESPACE_FLAGS
 from cli.commands.connect.namespace import namespace_settings
@@ -440,8 +439,3 @@ def proxy(args: Args) -> int:
     lictor connect does the same and has more options.
     """
     return proxy_command.proxy(connect, args)
-
-
-commands["connect envoy"] = envoy.COMMAND
-commands |= expose.commands
-commands |= redirect_command.commands

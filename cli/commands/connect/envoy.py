@@ -17,7 +17,7 @@ from cli.commands.connect.host_token import with_host_token
 from cli.commands.connect.startup import retrying_api
 from cli.commands.connect.xds_socket import reachable_xds_socket
 from cli.errors import CliError, Rejected, UsageError, UserFacingError
-from cli.terminal.flags import Args, Command, Flag, duration, port
+from cli.terminal.flags import Args, Command, Commands, Flag, duration, port
 from cli.terminal.output import note
 from node.api.client.client import ApiClient
 from node.host.host_socket import ON_AGENT_SOCKET
@@ -422,7 +422,8 @@ If this command reaches the agent through a Unix socket, Envoy uses the xDS sock
 --drain-time-s 1 --config-yaml 'node: {metadata: {lictor.short_drain: true}}'
 With -gateway, it prints a file for lictor gateway -bootstrap-file instead.
 """
-COMMAND = Command(
+commands = Commands()
+commands["connect envoy"] = Command(
     "Run Envoy as the sidecar of one service instance",
     envoy,
     (

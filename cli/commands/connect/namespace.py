@@ -2,8 +2,8 @@
 
 from cli.errors import UsageError
 from cli.terminal.flags import Args, Flag
-from proxy.transparent.settings import NamespaceSettings, parse_pass
-from proxy.transparent.targets import ENGINES
+lazy from proxy.transparent.settings import NamespaceSettings, parse_pass
+lazy from proxy.transparent.targets import ENGINES
 
 FLAGS = (
     Flag("transparent", "run the command after -- in a private network, behind a transparent proxy", switch=True),
@@ -27,7 +27,8 @@ def namespace_settings(args: Args) -> NamespaceSettings | None:
         )
     if attach and not (container or netns):
         raise UsageError(f"lictor connect: -{attach[0]} is empty")
-    if container.rpartition(":")[0] not in ("", *ENGINES):
+    engine = container.rpartition(":")[0]
+    if engine and engine not in ENGINES:
         raise UsageError(f"lictor connect: -container {container!r}: expected NAME, podman:NAME or docker:NAME")
     if not attach and not args.boolean("transparent"):
         if args.given("pass"):

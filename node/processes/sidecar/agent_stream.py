@@ -16,7 +16,6 @@ from node.processes.sidecar.status_lines import log_status
 from proxy.control.agent_client import AgentEndpoint, Streams
 from proxy.control.stream import AgentNotReady, StreamError, StreamRejected, UpdateStream
 from proxy.net.happy_eyeballs import dial_first
-from proxy.net.namespace import NamespaceLink, loopback_for
 from raftstate import lookups
 from raftstate.model.proxy.sidecar import ProbeResult
 from raftstate.model.rows.catalog import CRITICAL
@@ -26,6 +25,7 @@ lazy from node.agent.checks.probes import probe_for
 lazy from node.agent.checks.resolving import all_addresses
 lazy from node.agent.checks.runner import run_probe
 lazy from node.config.definitions.services_and_checks import CheckDefinition
+lazy from proxy.net.namespace import NamespaceLink, loopback_for
 
 
 def agent_endpoint(api: ApiClient) -> AgentEndpoint:

@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass, field, replace
 from itertools import chain, count
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from node.host.free_ports import is_free
 from node.processes.sidecar.ports import UPSTREAM, PortChoice
@@ -10,9 +10,11 @@ from node.processes.sidecar.public_address import PublicAddress
 from node.processes.sidecar.upstreams import UpstreamSpec
 from proxy.listeners.sockets import FIRST_UPSTREAM_PORT
 from proxy.roles.options import BoundPorts, SidecarOptions
-from proxy.transparent.settings import NamespaceSettings
 from raftstate.model.proxy.transparent import TRANSPARENT
 from raftstate.model.values.address import LOOPBACK
+
+if TYPE_CHECKING:
+    from proxy.transparent.settings import NamespaceSettings
 
 FIRST_SELF_UPSTREAM_PORT = 22000
 """First port for upstreams that may resolve to the app itself. It leaves 21000 free for the sidecar of a client on

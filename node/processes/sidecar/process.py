@@ -36,7 +36,7 @@ from proxy.logs.formats import proxy_handler
 from proxy.net.descriptors import lower_limit, raise_limit
 from proxy.net.event_loop import SidecarLoop
 from proxy.net.signals import APP_SIGNALS
-from proxy.transparent.app_namespace import CONTROL_SOCKET, AppNamespace
+lazy from proxy.transparent.app_namespace import CONTROL_SOCKET, AppNamespace
 
 APP_KILL_AFTER_S = 30.0
 """How long the programs of a stopped command may take to shut down. It is a pod's default grace period."""
@@ -276,12 +276,10 @@ def run_sidecar(plan: SidecarPlan, api: ApiClient, *, verbose: bool = False) -> 
         plan = replace(plan, command=())  # the app is already running
 
     async def main() -> int:
-        control = predecessor.sockets.pop(CONTROL_SOCKET, None) if predecessor is not None else None
-        namespace = (
-            AppNamespace(plan.namespace, control, (plan.service, plan.service_id))
-            if plan.namespace is not None
-            else None
-        )
+        namespace = None
+        if plan.namespace is not None:
+            control = predecessor.sockets.pop(CONTROL_SOCKET, None) if predecessor is not None else None
+            namespace = AppNamespace(plan.namespace, control, (plan.service, plan.service_id))
         process = SidecarProcess(
             plan, api, open_files=open_files, predecessor=predecessor, backlog=backlog, namespace=namespace
         )

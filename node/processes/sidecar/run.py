@@ -33,10 +33,10 @@ from proxy.logs.backlog import LogBacklog
 from proxy.net.jobs import ProxyJob
 from proxy.roles.options import BoundPorts
 from proxy.runtime.proxy import Proxy
-from proxy.transparent.app_namespace import AppNamespace
-from proxy.workers.supervisor import WorkerGroup
 from raftstate.model.proxy.sidecar import SidecarUpdate
 from raftstate.user_errors import UserFacingError
+lazy from proxy.transparent.app_namespace import AppNamespace
+lazy from proxy.workers.supervisor import WorkerGroup
 
 ROUTES.load_subjects()
 
