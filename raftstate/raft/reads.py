@@ -61,8 +61,5 @@ class Reads:
         return self._round_starts[0][1] if self._confirmed else None
 
     def fail(self) -> list[ReadDone]:
-        """Return all waiting reads, because leadership was lost."""
-        callbacks = [done for _, _, done in self._waiting] + [done for _, done in self._next]
-        self._waiting.clear()
-        self._next.clear()
-        return callbacks
+        """Return all waiting reads, because leadership was lost. This object is not used afterwards."""
+        return [done for _, _, done in self._waiting] + [done for _, done in self._next]

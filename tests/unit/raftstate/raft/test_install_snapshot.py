@@ -103,6 +103,21 @@ def test_a_leader_without_a_recent_snapshot_asks_for_one_and_retries_with_the_ne
     assert [message.data for message in node.sent_to("c")] == CHUNKS[:2]
 
 
+def test_writes_do_not_repeat_the_search_for_a_snapshot_that_a_replicating_follower_needs() -> None:
+    node = ahead_of_c(inflight_messages_max=1, trailing_bytes=0)
+    node.write(b"1", b"2")
+    node.out()
+    node.acknowledge("b")
+    node.out()
+    node.core.compact(8)
+    node.acknowledge("c", 6)
+    node.out()
+    assert node.core.snapshot_wanted
+    node.snapshots.latest = Mock(return_value=None)
+    node.write(b"3")
+    assert (node.sent_to("c"), node.snapshots.latest.call_count) == ([], 0)
+
+
 @pytest.mark.parametrize("is_done", [False, True])
 def test_a_voter_that_stores_chunks_excuses_a_late_commit(is_done: bool) -> None:
     node = sender(snapshot(5))
