@@ -71,3 +71,8 @@ def _require_missing(error: OSError) -> None:
         raise Inaccessible(error.errno, error.strerror, error.filename) from None
     if error.errno not in _MISSING:
         raise error
+
+
+def files_at(path: str | Path) -> list[Path]:
+    """Return the files in a directory, or else the path itself. Raises OSError."""
+    return list(filter(os.path.isfile, matching(Path(path), "*"))) if os.path.isdir(path) else [Path(path)]

@@ -1,25 +1,43 @@
-"""Reloads an agent when its configuration files change (Consul's ``auto_reload_config``)."""
+"""Reloads an agent when its configuration files or certificates change (Consul's ``auto_reload_config``)."""
 
 import os
 import signal
 import threading
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from cli.errors import UsageError
+from node.config.settings import NodeConfig
+from node.host.paths import files_at
+lazy from node.config.consul.agent import Definitions
 
 POLL_INTERVAL_S = 1.0
 Fingerprint = frozenset[tuple[str, int, int, int]]
 
 
 def fingerprint(files: Iterable[Path]) -> Fingerprint:
-    """Return a fingerprint of the files; empty if any file is missing."""
+    """Return a fingerprint of those files that exist; empty if they cannot be listed."""
+    stats = []
     try:
-        stats = [(str(file), file.stat()) for file in files]
+        for file in files:
+            with suppress(OSError):  # such as a certificate that nothing uses
+                stats.append((str(file), file.stat()))
     except OSError, UsageError:
         return frozenset()
     return frozenset((name, item.st_ino, item.st_size, item.st_mtime_ns) for name, item in stats)
+
+
+def certificate_files(definitions: Definitions | None, node: NodeConfig | None = None) -> Iterator[Path]:
+    """Yield the certificates, keys and CAs that the operator has named. ``node`` is from a ``cluster.toml``."""
+    names = list(definitions.certificate_files) if definitions is not None else []
+    if node is not None:
+        names += [node.https_client_ca_file, node.grpc_tls_client_ca_file]
+    if node is not None and not node.requests_api_certificate:
+        names += [node.https_cert_file, node.https_key_file, node.grpc_tls_cert_file, node.grpc_tls_key_file]
+    for name in filter(None, names):
+        with suppress(OSError):
+            yield from files_at(name)
 
 
 def signal_reload() -> bool:

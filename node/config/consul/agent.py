@@ -93,6 +93,8 @@ class Definitions:
     """The watch definitions, unparsed: programs to run when something changes."""
     auto_reload: bool = False
     """Whether to reload automatically when the files change."""
+    certificate_files: tuple[str, ...] = ()
+    """The certificates, keys and CAs that the ``tls`` table names. A CA may be a directory."""
     notes: Mapping[str, Sequence[str]] = field(default_factory=dict)
     """The keys that Lictor does not need, grouped by reason."""
     warnings: tuple[str, ...] = ()

@@ -154,6 +154,7 @@ class _Translation:
             pid_file=self._path("pid_file"),
             watches=tuple(parsed.rows("watches")),
             auto_reload=parsed.boolean("auto_reload_config"),
+            certificate_files=self._certificate_files(),
             notes=parsed.notes,
             warnings=tuple(self._warnings),
         )
@@ -428,6 +429,10 @@ class _Translation:
             self._set("node.https_cert_file", "tls.https.cert_file", f"tls/{self._node()}-https.pem")
             self._set("node.https_key_file", "tls.https.key_file", f"tls/{self._node()}-https-key.pem")
         return issued_by_node_ca
+
+    def _certificate_files(self) -> tuple[str, ...]:
+        keys = [key for key in self._parsed.values if key.startswith("tls.") and key.endswith(("_file", "_path"))]
+        return tuple(filter(None, map(self._path, keys)))
 
     def _check_tls(self) -> CheckTlsFiles | None:
         """As in Consul, checks use the files of the RPC port."""

@@ -6,7 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from cli.commands.agent.auto_reload import ChangeDetector, auto_reload, fingerprint, signal_reload
+from cli.commands.agent.auto_reload import ChangeDetector, auto_reload, certificate_files, fingerprint, signal_reload
+from node.config.consul.agent import Definitions
 from tests.support.promises import PATIENCE_S
 
 
@@ -26,6 +27,13 @@ def test_a_change_is_read_once_after_it_is_complete(tmp_path: Path) -> None:
     file.unlink()
     assert not changes.due(fingerprint([file]))
     assert changes.due(fingerprint([file]))
+
+
+def test_a_missing_certificate_hides_no_other_change(tmp_path: Path) -> None:
+    definitions = Definitions(certificate_files=(str(tmp_path / "missing.pem"), str(tmp_path)))
+    before = fingerprint(certificate_files(definitions))
+    (tmp_path / "another-ca.pem").write_text("")
+    assert fingerprint(certificate_files(definitions)) != before
 
 
 def test_no_signal_is_sent_to_a_process_that_it_would_kill() -> None:
