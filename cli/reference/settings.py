@@ -66,7 +66,7 @@ def _row(declared: Declaration) -> str:
         parts.append(f"One of {', '.join(f'`{item}`' for item in get_args(declared.type))}.")
     if setting.shared:
         parts.append("**Cluster-wide.**")
-    parts.append(_RELOADS[setting.reloads])
+    parts.append("Reloads if it is already set." if setting.is_switch else _RELOADS[setting.reloads])
     if setting.consul:
         parts.append(f"In Consul's format: `{setting.consul}`.")
     default = _default(declared)

@@ -280,6 +280,11 @@ class Setting(msgspec.Struct, frozen=True):
     """The parser, if it is not the default one for the type."""
     reloads: tuple[str, ...] = ()
     """The roles on which a change applies without a restart."""
+    is_switch: bool = False
+    """Whether an empty value turns something off. Turning that on needs a restart, despite `reloads`."""
+    is_live_file: bool = False
+    """Whether the contents of the file that it names need no restart: a reload or each use reads them, or the node
+    writes them."""
     shared: bool = False
     """Whether the cluster owns it; see `node.config.shared`."""
     secret: bool = False

@@ -1,10 +1,12 @@
 """Reloading ``cluster.toml``: which changed keys a running node applies, and which need a restart."""
 
+from collections.abc import Iterable
 from typing import Any
 
 import msgspec
 
 from node.config.declarations import SETTINGS, TABLES
+from node.config.reader import Setting, file
 from node.config.settings import ClusterConfig
 
 
@@ -13,6 +15,12 @@ class Changes(msgspec.Struct, frozen=True, rename="pascal"):
 
     applied: tuple[str, ...]
     need_restart: tuple[str, ...]
+
+    def including(self, applied: Iterable[str] = (), need_restart: Iterable[str] = ()) -> Changes:
+        """Return these changes and further ones, each once."""
+        return Changes(
+            tuple(dict.fromkeys((*self.applied, *applied))), tuple(dict.fromkeys((*self.need_restart, *need_restart)))
+        )
 
 
 def reloaded(running: ClusterConfig, loaded: ClusterConfig, name: str) -> tuple[ClusterConfig, Changes]:
@@ -33,8 +41,19 @@ def reloaded(running: ClusterConfig, loaded: ClusterConfig, name: str) -> tuple[
 
 
 def _with_live_keys[S: msgspec.Struct](table: str, running: S, loaded: S, role: str) -> S:
-    names = [item.field.name for item in SETTINGS.values() if item.table == table and role in item.setting.reloads]
-    return msgspec.structs.replace(running, **{name: getattr(loaded, name) for name in names})
+    values = {}
+    for item in SETTINGS.values():
+        name = item.field.name
+        if item.table == table and _applies(item.setting, role, getattr(running, name), getattr(loaded, name)):
+            values[name] = getattr(loaded, name)
+    return msgspec.structs.replace(running, **values)
+
+
+def _applies(setting: Setting, role: str, old: object, new: object) -> bool:
+    """A listener stays open until the restart, so it keeps a certificate or CA that is no longer named."""
+    removes_file = setting.read is file and not new
+    turns_on = setting.is_switch and not old
+    return role in setting.reloads and not (removes_file or turns_on)
 
 
 def _differences(old: ClusterConfig, new: ClusterConfig, name: str) -> tuple[str, ...]:

@@ -158,7 +158,7 @@ class CheckConnection(asyncio.Protocol):
 
     def __init__(self, checks: HealthChecks, transport: asyncio.Transport) -> None:
         self._checks = checks
-        self._transport = transport
+        self.transport = transport
         self._parser = httptools.HttpRequestParser(self)
         self._head_bytes = 0
         self._path = b""
@@ -190,7 +190,7 @@ class CheckConnection(asyncio.Protocol):
         """Close the connection immediately."""
         self._release()
         self._checks.connections.discard(self)
-        self._transport.abort()
+        self.transport.abort()
 
     def end_hold(self) -> None:
         """Respond to the held request."""
@@ -227,7 +227,7 @@ class CheckConnection(asyncio.Protocol):
         self._timer = asyncio.get_running_loop().call_later(REQUEST_TIMEOUT_S, self.abort)
         failed = self._checks.record_check(name, self)
         self._last_passed = not failed
-        self._transport.write((FAILED if failed else PASSED) + _NO_BODY)
+        self.transport.write((FAILED if failed else PASSED) + _NO_BODY)
 
     def _release(self) -> None:
         self._timer.cancel()

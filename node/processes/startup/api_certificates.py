@@ -9,7 +9,7 @@ from node.api.envoy.install import XdsPorts
 from node.api.http.install import HttpApi
 from node.config.settings import NodeConfig
 from node.jobs import AgentJob
-from node.security.tls.https import grpc_key_pair, has_certificate, has_https_certificate, https_key_pair
+from node.security.tls.https import TlsSettings, grpc_settings, https_settings
 
 
 def install(host: Host, http: HttpApi, xds: XdsPorts) -> ApiCertificates:
@@ -42,21 +42,26 @@ class ApiCertificates:
         node = host.node
         if node.requests_api_certificate:
             xds = self._xds.tls if node.grpc_tls_cert_file == node.https_cert_file else None
-            contexts = [context for context in (self._http.tls, xds) if context is not None]
-            await self._renewal.renew_certificate(node, host.backend, host.agent.leaves, contexts)
+            listeners = [listener for listener in (self._http.tls, xds) if listener is not None]
+            await self._renewal.renew_certificate(node, host.backend, host.agent.leaves, listeners)
         else:
             await self._renewal.renew_certificate(host.config, node, host.backend, self._http.tls)
 
-    async def reload(self, node: NodeConfig) -> None:
-        """Read their files again. Raises PkiError, in which case nothing has changed."""
-        uses = (
-            (has_https_certificate, https_key_pair, self._http.tls),
-            (has_certificate, grpc_key_pair, self._xds.tls),
-        )
-        pairs = [
-            (await asyncio.to_thread(read, node), context)
-            for exists, read, context in uses
-            if context is not None and await asyncio.to_thread(exists, node)
-        ]
-        for pair, context in pairs:
-            pair.load_into(context)
+    async def reload(self, node: NodeConfig) -> list[str]:
+        """Read their files again, and return the keys of those that have changed.
+
+        Raises PkiError, in which case nothing has changed.
+        """
+        uses = (("https", https_settings, self._http.tls), ("grpc_tls", grpc_settings, self._xds.tls))
+        loaded = [(name, await asyncio.to_thread(read, node), tls) for name, read, tls in uses if tls is not None]
+        changed = []
+        for name, settings, tls in loaded:
+            before = tls.settings
+            tls.change(settings)
+            changed += [f"nodes.{node.name}.{name}_{key}" for key in _changed_files(before, tls.settings)]
+        return changed
+
+
+def _changed_files(before: TlsSettings, after: TlsSettings) -> list[str]:
+    differs = {"cert_file": before.pair != after.pair, "client_ca_file": before.client_cas != after.client_cas}
+    return [key for key, has_changed in differs.items() if has_changed]

@@ -5,7 +5,6 @@ As in Consul, the mesh CA signs it. The key and the chain share one file, so tha
 
 import asyncio
 import logging
-import ssl
 import time
 from collections.abc import Sequence
 from pathlib import Path
@@ -22,6 +21,7 @@ from node.host.files import write_private
 from node.host.x509 import key_pem
 from node.security.ca.policy import LOCAL_NAMES
 from node.security.ca.signing import new_key
+from node.security.tls.api_tls import ApiTls
 from node.security.tls.expiry import require_better
 from node.security.tls.pem_files import KeyPair
 from proxy.net.jobs import rounds
@@ -35,9 +35,9 @@ CLOCK_CHECK_S = 60.0
 
 
 async def renew_certificate(
-    node: NodeConfig, backend: Backend, leaves: LeafManager, contexts: Sequence[ssl.SSLContext]
+    node: NodeConfig, backend: Backend, leaves: LeafManager, listeners: Sequence[ApiTls]
 ) -> None:
-    """Get a certificate now, before it expires and when the root changes, and have the contexts present it."""
+    """Get a certificate now, before it expires and when the root changes, and have the listeners present it."""
 
     def active_root() -> str:
         current = leaves.roots()
@@ -53,8 +53,8 @@ async def renew_certificate(
         try:
             pair = await _request(backend, leaves, (*LOCAL_NAMES, *node.auto_encrypt_names))
             await asyncio.to_thread(require_better, pair.certificate.decode(), Path(node.https_cert_file), utc_now())
-            for context in contexts:
-                pair.load_into(context)
+            for listener in listeners:
+                listener.present(pair)
             await asyncio.to_thread(write_private, Path(node.https_cert_file), pair.key + pair.certificate)
         except (NodeError, OSError) as error:
             level = logging.ERROR if isinstance(error, Refused) else logging.WARNING

@@ -3,7 +3,6 @@
 import asyncio
 import datetime
 import logging
-import ssl
 from pathlib import Path
 
 from node.backend.interface import Backend
@@ -13,6 +12,7 @@ from node.config.settings import ClusterConfig, NodeConfig
 from node.errors import NodeError, PkiError
 from node.host.files import write_private
 from node.host.paths import exists
+from node.security.tls.api_tls import ApiTls
 from node.security.tls.certificates import create_csr
 from node.security.tls.contexts import TlsFiles
 from node.security.tls.expiry import parse, read_certificates, require_better, summary_of
@@ -29,7 +29,7 @@ CHECK_INTERVAL_S = 30.0
 RETRY_MIN_S = 0.25
 
 
-async def renew_certificate(config: ClusterConfig, node: NodeConfig, backend: Backend, tls: ssl.SSLContext) -> None:
+async def renew_certificate(config: ClusterConfig, node: NodeConfig, backend: Backend, tls: ApiTls) -> None:
     """Get a certificate now, since the node's names may have changed, and again whenever one is due."""
     file = Path(node.https_files[0])
     ca_file = TlsFiles(config.tls_dir).ca
@@ -38,7 +38,7 @@ async def renew_certificate(config: ClusterConfig, node: NodeConfig, backend: Ba
         try:
             pair = await _request(config, node, backend)
             await asyncio.to_thread(require_plausible, pair.certificate.decode(), file, ca_file, utc_now())
-            pair.load_into(tls)
+            tls.present(pair)
             await asyncio.to_thread(write_private, file, pair.key + pair.certificate)
         except (NodeError, OSError) as error:
             log.warning("cannot renew the HTTPS certificate yet: %s", error)

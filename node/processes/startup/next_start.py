@@ -22,7 +22,7 @@ from node.host.unfinished_setup import unfinished_setup
 from node.processes.startup.installation import Installation
 from node.security.tls.contexts import TlsFiles, client_context, load_cluster_key
 from node.security.tls.expiry import datacenter_error
-from node.security.tls.https import grpc_context, https_context
+from node.security.tls.https import grpc_settings, https_settings
 from raftstate.model.values.address import host_port
 from raftstate.model.values.input_warnings import WarningsTo
 from raftstate.user_errors import UserFacingError
@@ -102,9 +102,9 @@ def _check_credentials(config: ClusterConfig, node: NodeConfig, datacenter: str)
     if config.acl_token_file:
         management_secret(config)
     if node.https_port:
-        https_context(node)
+        https_settings(node)
     if node.grpc_tls_port:
-        grpc_context(node)
+        grpc_settings(node)
 
 
 def _listeners(node: NodeConfig) -> set[tuple[str, int]]:

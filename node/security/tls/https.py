@@ -3,11 +3,12 @@
 import logging
 import os
 import ssl
+from dataclasses import dataclass
 from typing import override
 
 from node.config.settings import ClusterConfig, NodeConfig
 from node.errors import PkiError
-from node.security.tls.pem_files import KeyPair, read_key_pair, trust_file
+from node.security.tls.pem_files import KeyPair, read_key_pair, read_usable_cas, trust_cas
 
 log = logging.getLogger("lictor.certificates")
 _VERSIONS = {"1.2": ssl.TLSVersion.TLSv1_2, "1.3": ssl.TLSVersion.TLSv1_3}
@@ -62,36 +63,50 @@ def _has_saved_pair(node: NodeConfig) -> bool:
     return True
 
 
-def https_context(node: NodeConfig) -> ssl.SSLContext:
-    """Return the API's TLS context. Raises PkiError."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.minimum_version = _VERSIONS[node.https_tls_min_version]
-    if has_https_certificate(node):
-        https_key_pair(node).load_into(context)
-    if node.https_client_ca_file:
-        _require_client_certificate(context, node.https_client_ca_file, f"https_client_ca_file of {node.name}")
-    return context
+@dataclass(frozen=True)
+class TlsSettings:
+    """What a listener's context is made of, with the contents of its files."""
+
+    min_version: str
+    pair: KeyPair | None
+    client_cas: bytes
+    """Empty if clients need no certificate."""
+    protocols: tuple[str, ...] = ()
+
+    def context(self) -> ssl.SSLContext:
+        """Return a new context. Raises SSLError."""
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        context.minimum_version = _VERSIONS[self.min_version]
+        if self.protocols:
+            context.set_alpn_protocols(self.protocols)
+        if self.pair is not None:
+            self.pair.load_into(context)
+        if self.client_cas:
+            trust_cas(context, self.client_cas)
+            context.verify_mode = ssl.CERT_REQUIRED
+            context.sslobject_class = AlertingTls
+        return context
 
 
-def grpc_context(node: NodeConfig) -> ssl.SSLContext:
-    """Return the TLS context for xDS. Raises PkiError."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.minimum_version = _VERSIONS[node.grpc_tls_min_version]
-    context.set_alpn_protocols(["h2"])
-    if has_certificate(node):
-        grpc_key_pair(node).load_into(context)
-    if node.grpc_tls_client_ca_file:
-        _require_client_certificate(context, node.grpc_tls_client_ca_file, f"grpc_tls_client_ca_file of {node.name}")
-    return context
+def https_settings(node: NodeConfig) -> TlsSettings:
+    """Read the API's TLS files. Raises PkiError."""
+    pair = https_key_pair(node) if has_https_certificate(node) else None
+    cas = _client_cas(node.https_client_ca_file, f"https_client_ca_file of {node.name}")
+    return TlsSettings(node.https_tls_min_version, pair, cas)
 
 
-def _require_client_certificate(context: ssl.SSLContext, ca_file: str, setting: str) -> None:
+def grpc_settings(node: NodeConfig) -> TlsSettings:
+    """Read the TLS files for xDS. Raises PkiError."""
+    pair = grpc_key_pair(node) if has_certificate(node) else None
+    cas = _client_cas(node.grpc_tls_client_ca_file, f"grpc_tls_client_ca_file of {node.name}")
+    return TlsSettings(node.grpc_tls_min_version, pair, cas, ("h2",))
+
+
+def _client_cas(ca_file: str, setting: str) -> bytes:
     try:
-        trust_file(context, ca_file)
+        return read_usable_cas(ca_file) if ca_file else b""
     except PkiError as error:
         raise PkiError(f"{setting}: {error}") from None
-    context.verify_mode = ssl.CERT_REQUIRED
-    context.sslobject_class = AlertingTls
 
 
 def check_https_files(config: ClusterConfig) -> None:

@@ -1,13 +1,12 @@
 """Loads certificate and key files. Never prompts for a passphrase; errors name the file and the cause."""
 
-import os
 import re
 import ssl
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from node.errors import PkiError
-from node.host.paths import matching
+from node.host.paths import files_at
 from node.host.pipes import rereadable
 from proxy.net.memory_file import memory_file
 from raftstate.model.values import pem
@@ -62,21 +61,35 @@ def read_key_pair(certificate: str | Path, key: str | Path) -> KeyPair:
             )
         raise PkiError(f"{key} is not the key of the certificate in {certificate}")
     if not error.reason:
-        readable = _load_cas(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), pair.certificate)
-        raise PkiError(f"{key if readable else certificate} is damaged: copy it again")
+        readable = _are_readable(pair.certificate)
+        raise _damaged(key if readable else certificate)
     raise PkiError(f"{certificate} and {key} cannot be used: {error.reason.lower().replace('_', ' ')}")
 
 
 def trust_file(context: ssl.SSLContext, path: str | Path) -> None:
     """Make a context trust the CA certificates in a file or directory. Raises PkiError."""
-    if not _load_cas(context, read_cas(path)):
-        raise PkiError(f"{path} is damaged: copy it again")
+    try:
+        trust_cas(context, read_cas(path))
+    except ssl.SSLError:
+        raise _damaged(path) from None
+
+
+def read_usable_cas(path: str | Path) -> bytes:
+    """Like `read_cas`, but also raises PkiError unless OpenSSL can load all of them."""
+    certificates = read_cas(path)
+    if not _are_readable(certificates):
+        raise _damaged(path)
+    return certificates
+
+
+def _damaged(path: str | Path) -> PkiError:
+    return PkiError(f"{path} is damaged: copy it again")
 
 
 def read_cas(path: str | Path) -> bytes:
     """Return the PEM certificates in a file, or in the files of a directory. Raises PkiError."""
     try:
-        files = list(filter(os.path.isfile, matching(Path(path), "*"))) if os.path.isdir(path) else [path]
+        files = files_at(path)
     except OSError as error:
         raise PkiError(f"{error.filename} cannot be read: {error.strerror}") from None
     if not files:
@@ -84,12 +97,17 @@ def read_cas(path: str | Path) -> bytes:
     return b"\n".join(read_pem(file, CERTIFICATE) for file in files)
 
 
-def _load_cas(context: ssl.SSLContext, certificates: bytes) -> bool:
+def trust_cas(context: ssl.SSLContext, certificates: bytes) -> None:
+    """Make a context trust PEM certificates. Raises SSLError."""
     with memory_file(certificates) as file:
-        try:
-            context.load_verify_locations(file)
-        except ssl.SSLError:
-            return False
+        context.load_verify_locations(file)
+
+
+def _are_readable(certificates: bytes) -> bool:
+    try:
+        trust_cas(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), certificates)
+    except ssl.SSLError:
+        return False
     return True
 
 

@@ -78,6 +78,24 @@ def test_a_servers_new_address_needs_a_restart() -> None:
     assert changes == Changes((), ("nodes.s.advertise_address",))
 
 
+def test_another_client_ca_applies_at_once_but_turning_verification_on_or_off_needs_a_restart() -> None:
+    https = 'https_port = 8501\nhttps_cert_file = "a.pem"\nhttps_key_file = "a.key"\n'
+    without = configuration(client=https)
+    first, second = (configuration(client=f'{https}https_client_ca_file = "{name}"') for name in "ab")
+    key = "nodes.c.https_client_ca_file"
+    assert reloaded(first, second, "c") == (second, Changes((key,), ()))
+    assert reloaded(first, without, "c") == (first, Changes((), (key,)))
+    assert reloaded(without, first, "c") == (without, Changes((), (key,)))
+
+
+def test_a_listener_that_is_removed_keeps_its_files_until_the_restart() -> None:
+    running = configuration(
+        client='https_port = 8501\nhttps_cert_file = "a.pem"\nhttps_key_file = "a.key"\nhttps_client_ca_file = "ca"'
+    )
+    after, changes = reloaded(running, configuration(), "c")
+    assert (after, changes.applied) == (running, ())
+
+
 def test_other_clients_do_not_matter() -> None:
     more = '[nodes.d]\nrole = "client"\nhttp_port = 8510\ndns_port = 8610'
     for name in ("s", "c"):

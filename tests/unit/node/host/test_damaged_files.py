@@ -31,7 +31,7 @@ from node.errors import NodeError, PkiError
 from node.host.host_tokens import DNS, read_token, token_path
 from node.host.join_addresses import read_join_addresses, save_join_addresses
 from node.security.tls.certificates import create_node_ca, load_ca
-from node.security.tls.https import https_context
+from node.security.tls.https import https_settings
 from node.server.membership.forced_recovery import RECOVERY_FILE, read_recovery
 from node.server.membership.rejoin import JOIN, Marker, RejoinMarker
 from node.server.membership.remembered_members import RememberedMembers
@@ -199,7 +199,7 @@ def test_an_agent_starts_without_its_damaged_https_certificate(
             requests_api_certificate=not renews,
         )
         caplog.clear()
-        https_context(node)
+        https_settings(node)
         assert file in caplog.text
 
 

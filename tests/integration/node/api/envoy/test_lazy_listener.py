@@ -5,12 +5,14 @@ import contextlib
 import ssl
 import sys
 from collections.abc import AsyncIterator
-from pathlib import Path
 
 import pytest
 
 from node.api.envoy.lazy_listener import LazyXdsListener
 from node.errors import NodeError
+from node.security.tls.api_tls import ApiTls
+from node.security.tls.https import TlsSettings
+from node.security.tls.pem_files import KeyPair
 from tests.support.sidecars.agentless import hang_up
 from tests.support.timing.both_loops import both_loops
 from tests.support.trust.certs import TestCA
@@ -57,16 +59,14 @@ async def listening(made: list[Echo]) -> AsyncIterator[tuple[LazyXdsListener, in
         await opened.stop()
 
 
-async def test_tls_connections_are_relayed_the_same_way(tmp_path: Path) -> None:
+async def test_tls_connections_are_relayed_the_same_way() -> None:
     ca, made = TestCA(), list[Echo]()
     leaf = ca.leaf("agent", "agent-1")
-    (tmp_path / "agent.pem").write_text(leaf.cert_pem + leaf.private_key_pem)
-    server = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
-    server.load_cert_chain(tmp_path / "agent.pem")
+    settings = TlsSettings("1.2", KeyPair(leaf.cert_pem.encode(), leaf.private_key_pem.encode()), b"")
     client = ssl.create_default_context(cadata=ca.root_pem)
     client.check_hostname = False
     async with listening(made) as (opened, plain), asyncio.timeout(20):
-        port = await opened.start("127.0.0.1", 0, server)
+        port = await opened.start("127.0.0.1", 0, ApiTls(settings, opened.transports))
         data = b"abc" * 100_000
         for number, tls in ((port, client), (plain, None), (port, client)):
             reader, writer = await asyncio.open_connection("127.0.0.1", number, ssl=tls)

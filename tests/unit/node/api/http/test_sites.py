@@ -19,7 +19,7 @@ from node.config.file import load_config
 from node.errors import ConfigErrors, PkiError
 from node.host.installation import envoy_install_command
 from node.security.tls import certificates as pki
-from node.security.tls.https import https_context
+from node.security.tls.https import https_settings
 from tests.support.api.http_api import SigningBackend, TestCa, serving
 from tests.support.nodes.bare_parts import host_services
 from tests.support.ports import free_ports
@@ -125,7 +125,7 @@ async def test_a_client_without_a_certificate_is_told_that_it_needs_one(tmp_path
     keys = (
         f'https_port = 1\nhttps_cert_file = "{cert}"\nhttps_key_file = "{key}"\nhttps_client_ca_file = "{files.ca}"\n'
     )
-    context = https_context(load_config(config_file(tmp_path, keys)).node("c"))
+    context = https_settings(load_config(config_file(tmp_path, keys)).node("c")).context()
     server = await asyncio.start_server(lambda reader, writer: writer.close(), "127.0.0.1", 0, ssl=context)
     async with server:
         port = server.sockets[0].getsockname()[1]

@@ -2,7 +2,6 @@
 
 import grp
 import os
-import ssl
 from pathlib import Path
 from typing import Any
 
@@ -14,7 +13,7 @@ from node.config.settings import NodeConfig
 from node.errors import ConfigErrors
 from node.host.sockets import Owner, unix_socket
 from node.processes.startup.consul_directory import GeneratedFiles
-from node.security.tls.https import grpc_context, https_context
+from node.security.tls.https import grpc_settings, https_settings
 from tests.support.consul.agent_files import agent_of, loaded, problems_of
 
 TLS_1_2 = {"tls_min_version": "TLSv1_2"}
@@ -88,7 +87,7 @@ def test_token_dirs_only_warns_if_vault_needs_no_file() -> None:
 )
 def test_each_listener_has_its_own_minimum_version(config: dict[str, Any], expected: str) -> None:
     before_its_certificate = replace(node_of(config), auto_encrypt=True, role="client", https_cert_file="missing")
-    contexts: list[ssl.SSLContext] = [make(before_its_certificate) for make in (https_context, grpc_context)]
+    contexts = [read(before_its_certificate).context() for read in (https_settings, grpc_settings)]
     assert [context.minimum_version.name for context in contexts] == expected.split()
 
 
