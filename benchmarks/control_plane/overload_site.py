@@ -11,7 +11,7 @@ import uuid
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
-from itertools import islice
+from itertools import count, islice
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -72,6 +72,7 @@ class Site(ExitStack):
         self.agents = nodes[servers:]
         self.dns_port = self._ports["dns"]
         self.pids: dict[Api, int] = {}
+        self._follower_numbers = count(100)
         self.policy = ""
         """The ID of the policy that may read everything, and use sessions."""
         self.readers: list[str] = []
@@ -105,9 +106,25 @@ class Site(ExitStack):
                 servers.discard(leader)
             if {host == leader for host in servers} == {to_leader}:
                 return
-            process.kill()
-            process.wait()
-            self.pids[agent] = self._run(agent.host, self._configuration(agent), program, "agent", "-config-file")
+            self.restart(agent, program)
+
+    def kill(self, node: Api) -> None:
+        """Kill a node, and wait until it has exited."""
+        process = psutil.Process(self.pids.pop(node))
+        process.kill()
+        process.wait()
+
+    def restart(self, node: Api, program: str) -> None:
+        """Kill a node and start it again. It is not ready yet."""
+        self.kill(node)
+        self.pids[node] = self._run(node.host, self._configuration(node), program, "agent", "-config-file")
+
+    def start_follower(self, program: str) -> Api:
+        """Start a further server without data, at a new address. It is not ready yet."""
+        node = self.servers[0]._replace(host=f"127.0.9.{next(self._follower_numbers)}")
+        configuration = self._configuration(node) | {"server": True}
+        self.pids[node] = self._run(node.host, configuration, program, "agent", "-config-file")
+        return node
 
     def _run(self, name: str, configuration: dict[str, Any], *command: str) -> int:
         file = self._directory / f"{name}.json"
@@ -155,9 +172,9 @@ class Site(ExitStack):
         with ThreadPoolExecutor(8) as pool:
             self.readers = list(pool.map(lambda _: new_token(leader, self.policy), range(2 * nodes)))
 
-    def put_keys(self, prefix: str, count: int) -> None:
+    def put_keys(self, prefix: str, total: int) -> None:
         """Write keys into two folders."""
-        keys = (f"{prefix}{number % 2}/{uuid.uuid4().hex}" for number in range(count))
+        keys = (f"{prefix}{number % 2}/{uuid.uuid4().hex}" for number in range(total))
         self.write({"KV": {"Verb": "set", "Key": key, "Value": VALUE}} for key in keys)
 
     def write(self, operations: Iterator[dict[str, Any]]) -> None:

@@ -121,10 +121,10 @@ def ratio_of(ours: Sequence[Turn], theirs: Sequence[Turn], measure: str) -> Rati
 
 
 def alternate(
-    sides: Mapping[str, Side], pairs: Pairs, measures: Sequence[str], limit_s: float
+    sides: Mapping[str, Side], pairs: Pairs, measures: Sequence[str], limit_s: float, *, warms_up: bool = True
 ) -> dict[str, list[Turn]]:
     """Return each side's turns, once these ratios are precise or the time is up. No ``measures`` means all costs."""
-    for side in [*sides.values()] * WARM_UP_ROUNDS:
+    for side in [*sides.values()] * WARM_UP_ROUNDS if warms_up else ():
         side()
     taken: dict[str, list[Turn]] = {name: [] for name in sides}
 
@@ -150,13 +150,15 @@ def compare(
     limit_s: float,
     measures: Sequence[str] = (CPU,),
     also: Sequence[str] = (),
+    *,
+    warms_up: bool = True,
 ) -> dict[str, float]:
     """Measure and print a row. Return its columns, which are ``SIDE MEASURE`` and ``OURS/THEIRS MEASURE``.
 
     Pairs with an absent side are skipped. The measures in ``also`` are reported, but need not become precise.
     """
     pairs = [pair for pair in pairs if sides.keys() >= set(pair)]
-    taken = alternate(sides, pairs, measures, limit_s)
+    taken = alternate(sides, pairs, measures, limit_s, warms_up=warms_up)
     columns: dict[str, float] = {"rounds": min(map(len, taken.values()))}
     print(f"{title} ({columns['rounds']} rounds)")
     for measure in (*measures, *also):
