@@ -5,7 +5,7 @@ same name, ``deny`` wins, then the highest access. An exact-name rule then appli
 the default.
 """
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 
 from raftstate.acl.rules import (
     DENY,
@@ -91,6 +91,11 @@ class Authorizer:
         """Return a text that is equal for tokens with the same rules for a resource."""
         rules = self._names[resource]
         return repr((rules.default, sorted(rules.exact.items()), sorted(rules.prefixes.items())))
+
+    def rule_names(self, resource: str) -> tuple[Collection[str], Collection[str]]:
+        """Return the exact names and the prefixes that have a rule, whatever it grants."""
+        rules = self._names[resource]
+        return rules.exact.keys(), rules.prefixes.keys()
 
     def allows_any(self, resource: str, access: int) -> bool:
         """Whether ``access`` is granted for at least one name."""

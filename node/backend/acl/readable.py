@@ -1,20 +1,23 @@
-"""ACL filtering rules: which parts of each query's result a token may read. Pure.
+"""ACL filtering rules: which parts of each query's result a token may read.
 
 Values are rows of the state or, if they come from another server, built-in types in Consul's JSON format.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from functools import cache
 from typing import Any
 
 import msgspec
 from msgspec.structs import replace
 
+from node.backend.acl.candidates import Column, Columns, readable_names
 from node.backend.acl.commands import config_permission
 from node.backend.acl.permissions import Permission
 from node.backend.acl.secret_keys import SECRET_KEYS
+from node.backend.fairness.pages import PagedRows, select
 from raftstate.acl import READ, WRITE, Authorizer
 from raftstate.acl.rules import INTENTION
+from raftstate.entries import KINDS
 from raftstate.model.wire import consul_name
 
 IsVisible = Callable[[Any], bool]
@@ -39,6 +42,16 @@ class Rule(msgspec.Struct, frozen=True):
     """The parameter that the names of all rows begin with, so that they can be authorized at once."""
     name_param: str = ""
     """The parameter that names the only row."""
+    columns: Columns | None = None
+    """The names that ``rows`` checks, by which the rows of a large list are found."""
+
+    async def visible_rows(self, token: Authorizer, params: Mapping[str, Any], rows: Sequence[Any]) -> list[Any]:
+        """Return the rows of a list that the token may read."""
+        assert self.rows is not None
+        candidates = None
+        if self.columns is not None and isinstance(rows, PagedRows):
+            candidates = self.columns.candidates(token, len(rows))
+        return await select(rows, self.rows(token, params), candidates)
 
     def allows_all_results(self, token: Authorizer, params: Mapping[str, Any]) -> bool:
         """Whether the token may read every possible result."""
@@ -59,13 +72,17 @@ def _field(row: Any, attribute: str) -> Any:
     return row.get(_consul_name(attribute)) if isinstance(row, dict) else getattr(row, attribute)
 
 
+def _name_in(attribute: str) -> Callable[[Any], str]:
+    return lambda row: _field(row, attribute) or ""
+
+
 def by_field(resource: str, attribute: str) -> Rule:
     """Return a rule for rows that require read permission on the resource named in one of their fields."""
 
     def rows(token: Authorizer, params: Mapping[str, Any]) -> IsVisible:
         return lambda row: token.allows(resource, _field(row, attribute), READ)
 
-    return Rule((resource,), rows)
+    return Rule((resource,), rows, columns=Columns((Column(resource, _name_in(attribute)),)))
 
 
 def can_read_instance(token: Authorizer, node: str, service: str) -> bool:
@@ -97,15 +114,24 @@ def _health(token: Authorizer, params: Mapping[str, Any]) -> IsVisible:
     return is_visible
 
 
-def _proxy_rule(rows: Callable[[Authorizer, Mapping[str, Any]], IsVisible]) -> Rule:
+def _instance_columns(node_of: Callable[[Any], str], service_of: Callable[[Any], str]) -> Columns:
+    return Columns((Column("node", node_of), Column("service", service_of, exempt=("",))))
+
+
+def _name_in_instance(attribute: str) -> Callable[[Any], str]:
+    return lambda row: _field(_field(row, "service"), attribute) or ""
+
+
+def _proxy_rule(rule: Rule) -> Rule:
     """A service's proxies are also visible to tokens that may read that service."""
 
     def visible_rows(token: Authorizer, params: Mapping[str, Any]) -> IsVisible:
+        assert rule.rows is not None
         if token.allows("service", str(params.get("service", "")), READ):
-            return rows(token, params)
+            return rule.rows(token, params)
         return lambda row: False
 
-    return Rule(_NODE_AND_SERVICE, visible_rows)
+    return replace(rule, rows=visible_rows)
 
 
 def _gateway_backends(token: Authorizer, params: Mapping[str, Any]) -> IsVisible:
@@ -113,7 +139,8 @@ def _gateway_backends(token: Authorizer, params: Mapping[str, Any]) -> IsVisible
 
 
 def _service_names(token: Authorizer, params: Mapping[str, Any], value: Any) -> Any:
-    return {name: tags for name, tags in value.items() if token.allows("service", name, READ)}
+    candidates = readable_names(token, "service", list(value))
+    return {name: value[name] for name in candidates if token.allows("service", name, READ)}
 
 
 def _node_and_services(token: Authorizer, params: Mapping[str, Any], value: Any) -> Any:
@@ -135,13 +162,20 @@ def can_read_intentions(token: Authorizer, service: str) -> bool:
 def _intentions(token: Authorizer, params: Mapping[str, Any]) -> IsVisible:
     """An intention is visible to a token that may read the intentions of its local source or its destination."""
 
-    def is_readable(service: str | None, name: str) -> bool:
-        return can_read_intentions(token, service or name)
-
     return lambda row: (
-        (not _field(row, "source_peer") and is_readable(_field(row, "source_service"), _field(row, "source_name")))
-        or is_readable(_field(row, "destination_service"), _field(row, "destination_name"))
+        (not _field(row, "source_peer") and can_read_intentions(token, _source_of(row)))
+        or can_read_intentions(token, _destination_of(row))
     )
+
+
+def _source_of(intention: Any) -> str:
+    service: str = _field(intention, "source_service") or _field(intention, "source_name")
+    return service
+
+
+def _destination_of(intention: Any) -> str:
+    service: str = _field(intention, "destination_service") or _field(intention, "destination_name")
+    return service
 
 
 def _reference(token: Authorizer, params: Mapping[str, Any], value: Any) -> Any:
@@ -168,7 +202,11 @@ def _revocations(token: Authorizer, params: Mapping[str, Any]) -> IsVisible:
     return is_visible
 
 
-def visible_keys(token: Authorizer, params: Mapping[str, Any]) -> IsVisible:
+def _key_of(row: Any) -> str:
+    return row if isinstance(row, str) else _field(row, "key")
+
+
+def _keys(token: Authorizer, params: Mapping[str, Any]) -> IsVisible:
     """Return a predicate for the visible KV keys or entries."""
     return lambda row: token.allows("key", row if isinstance(row, str) else _field(row, "key"), READ)
 
@@ -177,7 +215,7 @@ def visible_txn_outcome(token: Authorizer, outcome: dict[str, Any]) -> dict[str,
     """Return the outcome of a transaction without the KV entries that the token may not read, or secrets."""
     if not outcome["Results"]:
         return outcome
-    is_readable = visible_keys(token, {})
+    is_readable = _keys(token, {})
 
     def is_visible(row: Any) -> bool:
         return is_readable(row) and _field(row, "key") not in SECRET_KEYS
@@ -191,6 +229,12 @@ def _config(token: Authorizer, params: Mapping[str, Any]) -> IsVisible:
         return permission is None or permission.is_granted(token)
 
     return is_visible
+
+
+def _entry_column(resource: str, read: str) -> Column:
+    """Return the names of the entries whose kinds have this rule for reading. Other entries are exempt."""
+    kinds = {name for name, kind in KINDS.items() if kind.read == read}
+    return Column(resource, lambda row: row["Name"] if row["Kind"] in kinds else "*", exempt=("*",))
 
 
 def _has_name(query: Any) -> bool:
@@ -219,17 +263,21 @@ def needs(resource: str) -> Rule:
 PUBLIC = Rule()
 SERVICE_NAMES = Rule(("service",), value=_service_names)
 NODE_WITH_SERVICES = Rule(_NODE_AND_SERVICE, value=_node_and_services)
-INSTANCES = Rule(_NODE_AND_SERVICE, _flat_rows)
-PROXY_INSTANCES = _proxy_rule(_flat_rows)
-HEALTH = Rule(_NODE_AND_SERVICE, _health)
-PROXY_HEALTH = _proxy_rule(_health)
+INSTANCES = Rule(_NODE_AND_SERVICE, _flat_rows, columns=_instance_columns(_name_in("node"), _name_in("service_name")))
+PROXY_INSTANCES = _proxy_rule(INSTANCES)
+HEALTH = Rule(
+    _NODE_AND_SERVICE, _health, columns=_instance_columns(_name_in_instance("node"), _name_in_instance("service"))
+)
+PROXY_HEALTH = _proxy_rule(HEALTH)
 GATEWAY_BACKENDS = Rule(("service",), _gateway_backends)
-INTENTIONS = Rule((INTENTION,), _intentions)
+_ENDS = (Column(INTENTION, _source_of, exempt=("*",)), Column(INTENTION, _destination_of, exempt=("*",)))
+INTENTIONS = Rule((INTENTION,), _intentions, columns=Columns(_ENDS, needs_all=False))
 REFERENCE = Rule(("service",), value=_reference)
 REVOCATIONS = Rule((), _revocations)
-KEY = Rule(("key",), visible_keys, name_param="key")
-KEYS = Rule(("key",), visible_keys, prefix_param="prefix")
-CONFIG = Rule(("service", INTENTION, "mesh", "operator"), _config)
+KEY = Rule(("key",), _keys, name_param="key")
+KEYS = Rule(("key",), _keys, prefix_param="prefix", columns=Columns((Column("key", _key_of),)))
+_ENTRY_NAMES = (_entry_column("service", "service"), _entry_column(INTENTION, "intentions"))
+CONFIG = Rule(("service", INTENTION, "mesh", "operator"), _config, columns=Columns(_ENTRY_NAMES))
 PLAN = Rule(("service",), value=lambda token, params, plan: plan)  # recompiled: see `reading.py`
 PREPARED_QUERY = Rule((), _queries)
 PREPARED_QUERIES = Rule((), _queries, unlisted=_unlisted_queries)

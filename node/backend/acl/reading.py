@@ -13,7 +13,7 @@ from node.backend.acl.permissions import Permission, denial_message, first_missi
 from node.backend.acl.queries import query_spec
 from node.backend.acl.readable import Rule
 from node.backend.acl.tokens import Principal
-from node.backend.fairness.pages import PagedRows, select
+from node.backend.fairness.pages import PagedRows
 from node.backend.fairness.scheduler import batches, pause
 from node.backend.interface import Contact, QueryResult, ReadMode, Reads
 from node.backend.new_defaults import as_looked_up
@@ -77,13 +77,12 @@ class Reader:
             visible = rule.value(token, params, value)
             return visible, visible != value
         assert rule.rows is not None
-        is_visible = rule.rows(token, params)
         if not isinstance(value, list | tuple):
-            return (value, False) if is_visible(value) else (None, True)
+            return (value, False) if rule.rows(token, params)(value) else (None, True)
         if rule.unlisted is not None:
             unlisted = rule.unlisted(token)
             value = [row for row in value if not unlisted(row)]
-        rows = await select(value, is_visible)
+        rows = await rule.visible_rows(token, params, value)
         return rows, len(rows) < len(value)
 
 

@@ -28,6 +28,8 @@ PAGE_BYTES_MAX = 128 * 1024
 """A page ends with the row that exceeds this."""
 RENDITIONS_MAX = 4
 PAGES_PER_STEP = 128
+SKIPPED_PAGES_MAX = 16
+"""Between two pauses. The first search of a page sorts it."""
 
 
 class Page:
@@ -49,6 +51,11 @@ class Page:
         """Finds the page again in the next version of its result."""
         return zlib.crc32(to_msgpack(self.rows[0]))
 
+    @cached_property
+    def orders(self) -> dict[Hashable, Any]:
+        """Its rows in other orders; see `node.backend.acl.candidates`."""
+        return {}
+
     def rendition(self, name: Hashable, render: Callable[[Page], bytes]) -> bytes:
         """Return ``render(page)``, which is cached under a name."""
         if name not in self.renditions:
@@ -56,6 +63,10 @@ class Page:
             if len(self.renditions) > RENDITIONS_MAX:
                 del self.renditions[next(iter(self.renditions))]
         return self.renditions[name]
+
+
+Candidates = Callable[[Page], Sequence[Any]]
+"""Returns those rows of a page that are worth checking, in their order."""
 
 
 class PagedRows(list[Any]):
@@ -145,15 +156,18 @@ def pages_of(rows: Sequence[Any]) -> list[Page]:
     return [Page(rows[start : start + BATCH_ROWS]) for start in range(0, len(rows), BATCH_ROWS)]
 
 
-async def select(rows: Sequence[Any], keep: Callable[[Any], bool]) -> list[Any]:
-    """Return the rows that ``keep`` accepts. A page that loses no row is reused."""
+async def select(rows: Sequence[Any], keep: Callable[[Any], bool], candidates: Candidates | None = None) -> list[Any]:
+    """Return the rows that ``keep`` accepts, among the ``candidates``. A page that loses no row is reused."""
     if not isinstance(rows, PagedRows):
         if len(rows) <= BATCH_ROWS:
             return list(filter(keep, rows))
         return [row async for batch in batches(rows) for row in batch if keep(row)]
     pages = []
-    for page in rows.pages:
-        kept = list(filter(keep, page.rows))
+    for number, page in enumerate(rows.pages):
+        found = page.rows if candidates is None else candidates(page)
+        if not found and number % SKIPPED_PAGES_MAX:
+            continue
+        kept = list(filter(keep, found))
         if len(kept) == len(page.rows):
             pages.append(page)
         elif kept:
