@@ -116,14 +116,16 @@ def _with_endings(items: list[_Item], before: list[_Item], depth: int) -> tuple[
         return _text(items), _NO_ENDING
     last = context[-1]
     is_own = bool(items) and items[-1] is last
+    is_in_directory = is_own and _follows_directory(items, context)
     if is_own and last.text + last.quantifier in _ANY_REST:
-        is_directory = len(context) > 2 and _is_slash(context[-2]) and not context[-2].quantifier
-        if is_directory and items[1:] and items[-2] is context[-2] and _ends_literally(context[-3]):
+        if is_in_directory:
             return _text(items[:-2]), _BELOW_OR_SUFFIX
         return _text(items), _NO_ENDING
     if is_own and last.branches and last.quantifier in ("", "?") and depth < NESTING_MAX:
         branches = [*last.branches, []] if last.quantifier else last.branches
         inner = _joined([_with_endings(branch, context[:-1], depth + 1) for branch in branches])
+        if is_in_directory and not all(branches):
+            return _text(items[:-2]), ("", _SUFFIX, f"/{last.written}{inner})")
         return f"{_text(items[:-1])}{last.written}{inner})", _NO_ENDING
     if _is_slash(last) and last.quantifier in ("", "?"):
         if not is_own or not context[1:] or _has_any_depth(context[:-1]):
@@ -134,8 +136,18 @@ def _with_endings(items: list[_Item], before: list[_Item], depth: int) -> tuple[
         return _text(items), _NO_ENDING
     endings = _SLASH if _excludes_dots(last) else _SLASH_OR_SUFFIX
     if is_own and last.quantifier == "*" and not last.branches and context[1:] and _is_slash(context[-2]):
-        return _text(items[:-1]), ("", *(f"{last.text}+{ending}" for ending in endings))  # /.env has no suffix
+        names = tuple(f"{last.text}+{ending}" for ending in endings)  # /.env has no suffix
+        if is_in_directory:
+            return _text(items[:-2]), (*endings, *(f"/{name}" for name in names))
+        return _text(items[:-1]), ("", *names)
     return _text(items), endings
+
+
+def _follows_directory(items: list[_Item], context: list[_Item]) -> bool:
+    """Whether the last item follows a literal name and its slash, like the end of ``/admin/.*``."""
+    if len(context) < 3 or len(items) < 2 or items[-2] is not context[-2]:
+        return False
+    return _is_slash(items[-2]) and not items[-2].quantifier and _ends_literally(context[-3])
 
 
 def _is_empty(item: _Item) -> bool:

@@ -31,6 +31,7 @@ sys.exit(code)
 def test_a_whole_run_loads_only_what_its_flags_need(lictor: Mesh, flags: list[str], expected: list[str]) -> None:
     job = ["-register", "-name", "job", "-upstreams", "db", "-drain", "0s", *flags, "--", "true"]
     command = [sys.executable, "-c", PROGRAM, "connect", "-http-addr", lictor.api(0).address, *job]
-    done = subprocess.run(command, capture_output=True, text=True, env=lictor.environment({}), timeout=PATIENCE_S)
+    environment = lictor.environment()
+    done = subprocess.run(command, capture_output=True, text=True, env=environment, timeout=PATIENCE_S, check=False)
     assert done.returncode == 0, done.stderr
     assert [name for name in OPTIONAL if name in done.stdout.split()] == expected
