@@ -45,6 +45,7 @@ _HELP_TEXTS = {
     "client": "bind address for HTTP and DNS (default 127.0.0.1)",
     "data-dir": "directory for the agent's state",
     "datacenter": "the datacenter's name (default dc1)",
+    "default-query-time": "how long a blocking query without a wait time is held (default 5m)",
     "domain": "DNS domain (default consul)",
     "encrypt": "the cluster's shared secret; generate one with lictor keygen",
     "enable-script-checks": "allow script checks",
@@ -92,9 +93,7 @@ _INACTIVE = {
     "disable-keyring-file": "no effect: there is no gossip keyring",
     "rejoin": "no effect: an agent always rejoins when it is started",
     "segment": "not supported: there are no network segments",
-    **dict.fromkeys(
-        ("default-query-time", "max-query-time"), "no effect: each blocking query sets its own wait time"
-    ),
+    "max-query-time": "no effect: a blocking query waits for 10 minutes at most",
     **dict.fromkeys(("non-voting-server", "read-replica"), "no effect: every server becomes a voter"),
     **dict.fromkeys(("protocol", "raft-protocol"), "no effect: there is no protocol version to choose"),
     **dict.fromkeys(("serf-lan-bind", "serf-wan-bind"), "no effect: the join ports listen on the -bind address"),

@@ -152,7 +152,7 @@ def test_any_query_string_gives_bounded_options_or_a_bad_request(
     refused = ""
     try:
         options = read_options(query, headers)
-        waits = wait_of(query)
+        waits = wait_of(query, 300.0)
     except BadRequest as error:
         refused = error.text
     if refused:

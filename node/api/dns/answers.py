@@ -47,9 +47,6 @@ from raftstate.model.values.clusters import cluster_of, peer_of, qualified_name
 from raftstate.model.values.durations import parse_duration_s
 lazy from node.api.dns.datacenters import OtherDatacenters
 
-REFRESH_S = 3600
-RETRY_S = 600
-EXPIRE_S = 86400
 NAME_SERVERS_MAX = 3
 CNAMES_MAX = 3
 """The maximum length of a CNAME chain."""
@@ -142,7 +139,7 @@ class Zone:
     def _add_negative_soa(self, reply: Reply, domain: str) -> None:
         """Tell resolvers how long to cache a reply without answers. They use the lower of both values (RFC 2308)."""
         ttl_s = self._settings.soa_min_ttl
-        reply.authority(wire_name(domain), QTYPE.SOA, _soa(domain, ttl_s), ttl_s)
+        reply.authority(wire_name(domain), QTYPE.SOA, _soa(domain, self._settings), ttl_s)
 
     async def _recurse(self, reply: Reply, request: DNSRecord, *, udp: bool) -> bytes:
         """Reply for a name outside our domains, using a recursor if one is configured."""
@@ -161,7 +158,7 @@ class Zone:
         reply = question.reply
         if kind in (QTYPE.SOA, QTYPE.ANY):
             ttl_s = self._settings.soa_min_ttl
-            reply.answer(QTYPE.SOA, _soa(domain, ttl_s), ttl_s)
+            reply.answer(QTYPE.SOA, _soa(domain, self._settings), ttl_s)
         if kind in (QTYPE.NS, QTYPE.ANY):
             await self._name_servers(reply, domain)
         return True
@@ -262,19 +259,26 @@ class Zone:
             for target in instances.hosts():
                 kind, data = target.address
                 if kind != QTYPE.CNAME and question.kind in (kind, _ANY_TYPE):
-                    if reply.answer_count == limit:
-                        return  # a complete answer without TC, so the client does not retry over TCP
+                    if self._is_at_limit(reply, limit):
+                        return
                     if not reply.answer(kind, data, ttl_s):
                         return
 
         write()
         if instances.all_have_ip:
-            if reply.answer_count > 1:
+            if reply.answer_count > 1 or reply.answer_count == limit:
                 rebuild_with(reply.rebuilder(write))
         elif not reply.answer_count and not reply.truncated:
             aliases = (data for kind, data in (target.address for target in instances.hosts()) if kind == QTYPE.CNAME)
             if alias := next(aliases, b""):
                 await self._alias(question, alias, ttl_s)
+
+    def _is_at_limit(self, reply: Reply, limit: int) -> bool:
+        """Whether the next answer is left out. By default that sets no TC, so the client does not retry over TCP."""
+        if reply.answer_count != limit:
+            return False
+        reply.truncated = self._settings.enable_truncate
+        return True
 
     async def _alias(self, question: _Question, host: bytes, ttl_s: int) -> None:
         """Answer with a CNAME, and with the target's addresses if they can be resolved."""
@@ -298,20 +302,25 @@ class Zone:
     async def _srv_records(self, question: _Question, instances: Instances, ttl_s: int) -> None:
         """Answer with an SRV record for each instance."""
         suffix = wire_name(question.domain)
+        limit = self._settings.udp_answers_max if question.limit_answers and self._settings.udp_limits_srv else -1
         if instances.all_have_ip:
 
             def write() -> None:
                 for target in instances.endpoints():
+                    if self._is_at_limit(question.reply, limit):
+                        return
                     name = target.name + suffix
                     addresses = (target.address,)
                     if not question.reply.answer_service(target.weight, target.port, name, addresses, ttl_s):
                         return
 
             write()
-            if question.reply.answer_count > 1:
+            if question.reply.answer_count > 1 or question.reply.answer_count == limit:
                 rebuild_with(question.reply.rebuilder(write))
             return
         for target in instances.endpoints():
+            if self._is_at_limit(question.reply, limit):
+                return
             name = target.name + suffix
             addresses = [target.address]
             if target.absolute:
@@ -393,9 +402,9 @@ def _is_subdomain(labels: list[str]) -> bool:
     return len(labels) == 1 or (len(labels) == 2 and labels[0] in LOOKUPS and labels[1] not in LOOKUPS)
 
 
-def _soa(domain: str, minimum_ttl_s: int) -> bytes:
+def _soa(domain: str, settings: DnsSettings) -> bytes:
     # The serial number has no meaning here: there are no zone transfers.
-    times = struct.pack("!5I", 1, REFRESH_S, RETRY_S, EXPIRE_S, minimum_ttl_s)
+    times = struct.pack("!5I", 1, settings.soa_refresh, settings.soa_retry, settings.soa_expire, settings.soa_min_ttl)
     return wire_name(f"ns.{domain}") + wire_name(f"hostmaster.{domain}") + times
 
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import random
 import secrets
 from collections.abc import Sequence
 
@@ -20,9 +21,10 @@ DNS_PORT = 53
 class Recursors:
     """Queries other DNS servers in turn, until one gives a definite answer."""
 
-    def __init__(self, servers: Sequence[str], timeout_s: float) -> None:
+    def __init__(self, servers: Sequence[str], timeout_s: float, strategy: str = "sequential") -> None:
         self._servers = [split_host_port(server, DNS_PORT) for server in servers]
         self._timeout_s = timeout_s
+        self._is_random = strategy == "random"
 
     async def forward(self, request: DNSRecord, *, udp: bool) -> bytes | None:
         """Return a recursor's reply with the client's request ID; None if every recursor fails or refuses."""
@@ -30,7 +32,8 @@ class Recursors:
         data = bytes(request.pack())
         # Use a fresh ID, so that knowing the client's ID is not enough to forge the reply.
         query_id = secrets.token_bytes(2)
-        for host, port in self._servers:
+        servers = random.sample(self._servers, len(self._servers)) if self._is_random else self._servers
+        for host, port in servers:
             try:
                 async with asyncio.timeout(self._timeout_s):
                     query = _query_udp if udp else exchange_tcp

@@ -12,7 +12,8 @@ from msgspec.structs import replace
 from raftstate.model.rows.catalog import CatalogNode, CatalogService, InstanceHealth, Node, ServiceInstance
 from raftstate.model.values.address import is_ip
 
-TRANSLATED_HEADER = {"X-Consul-Translate-Addresses": "true"}
+TRANSLATED_HEADER = "X-Consul-Translate-Addresses"
+"""As in Consul, every response of an agent with the setting has it."""
 _TAGS = ("wan", "wan_ipv4", "wan_ipv6")
 """The tagged addresses, by preference."""
 

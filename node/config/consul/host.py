@@ -64,6 +64,8 @@ class Host(msgspec.Struct, frozen=True):
     trusts_network: bool = False
     """See `node.config.trusted_network`."""
     has_file: Callable[[Path], bool] = lambda path: False
+    has_nested_files: Callable[[Path], bool] = lambda path: False
+    """Whether a directory has files in its subdirectories."""
 
     def path(self, text: str) -> str:
         """Return a configured path as an absolute one; empty if it is."""

@@ -9,6 +9,8 @@ from raftstate.model.values.durations import parse_duration_s
 from raftstate.model.values.suggestions import most_similar
 
 GRPC_VERIFY_KEY = "tls.grpc.verify_incoming"
+_OPTIONAL_DURATIONS = ("default_query_time", "http_config.read_header_timeout")
+"""An agent also starts if one of these is invalid."""
 
 
 @dataclass
@@ -98,6 +100,8 @@ def _warn_of_combinations(parsed: ParsedConfig, flat: Mapping[str, Any]) -> None
             parsed.ignore("acl.default_policy", disabled)
         if parsed.is_set("acl.tokens.initial_management"):
             parsed.ignore("acl.tokens.initial_management", disabled)
+    if flat.get("telemetry.prometheus_retention_time") in ("0", "0s", "0m", "0h"):
+        parsed.ignore("telemetry.prometheus_retention_time", "metrics are always served in Prometheus format too")
     if flat.get("verify_incoming") is True and flat.get("verify_incoming_https") is False:
         parsed.warnings.append(
             "HTTPS does not require client certificates, because verify_incoming_https is false. Up to Consul 1.11, "
@@ -132,16 +136,26 @@ def _has_kind(kind: str, value: Any) -> bool:
     return isinstance(value, KINDS[kind][0])
 
 
+def _is_positive_duration(text: str) -> bool:
+    try:
+        return parse_duration_s(text) > 0
+    except ValueError:
+        return False
+
+
 def _store(parsed: ParsedConfig, name: str, value: Any) -> None:
     key = KEYS[name]
     if not _has_kind(key.kind, value):
         parsed.add_error(name, f"must be {KINDS[key.kind][1]}")  # without the value, which may be a secret
         return
+    if name in _OPTIONAL_DURATIONS and not _is_positive_duration(value):
+        parsed.ignore(name, 'it must be a positive duration, like "10s"')
+        return
     if key.handling in ("copied", "read", "read in part", "restricting"):
         parsed.values[name] = value
-    if key.handling in ("read in part", "ignored") and value not in key.harmless:
+    if key.handling in ("read in part", "ignored") and not key.is_harmless(value):
         parsed.ignore(name, key.text)
-    elif key.handling == "unsupported" and value not in key.harmless:
+    elif key.handling == "unsupported" and not key.is_harmless(value):
         parsed.add_error(name, f"is not supported. Instead: {key.text}")
     elif key.handling == "not needed":
         parsed.notes.setdefault(key.text, []).append(name)

@@ -1,5 +1,6 @@
 """Facts about this host that are needed to translate Consul configuration: its name and network interfaces."""
 
+import glob
 import os
 import socket
 from pathlib import Path
@@ -20,7 +21,13 @@ _FLAGS = {"pointopoint": "point-to-point"}
 
 def this_host() -> Host:
     """Return this host's name, interfaces and working directory."""
-    return Host(socket.gethostname() or "localhost", interfaces(), str(Path.cwd()), trusts_network(), os.path.exists)
+    name = socket.gethostname() or "localhost"
+    return Host(name, interfaces(), str(Path.cwd()), trusts_network(), os.path.exists, _has_nested_files)
+
+
+def _has_nested_files(directory: Path) -> bool:
+    """Kubernetes keeps a volume's files in hidden subdirectories, and links to them. Those do not count."""
+    return any(glob.iglob("*/*", root_dir=directory))
 
 
 def interfaces() -> list[Interface]:

@@ -13,6 +13,7 @@ from node.config.consul.agent import CheckTlsFiles, ConsulAgent
 from node.config.consul.audit_log import read_audit_log
 from node.config.consul.certificate_authority import read_vault
 from node.config.consul.definitions import read_checks, read_services, replacement_warnings
+from node.config.consul.differences import differences
 from node.config.consul.federation import read_federation
 from node.config.consul.host import Host
 from node.config.consul.joining import read_addresses, read_joining
@@ -99,8 +100,7 @@ class _Translation:
             self._set("cluster.trust_domain", "connect.ca_config.cluster_id", domain)
         self._set("cluster.log_level", "log_level", self._log_level())
         self._set("node.role", "server", SERVER if self._server else "client")
-        if parsed.is_set("recursors"):
-            self._set("dns.recursors", "recursors", read_addresses(parsed, "recursors", self._host.interfaces))
+        self._dns()
         self._addresses()
         issued_by_node_ca = self._https()
         self._peering_port()
@@ -125,6 +125,7 @@ class _Translation:
         services = tuple(read_services(parsed))
         checks = tuple(read_checks(parsed))
         self._warnings += replacement_warnings(services, checks)
+        self._warnings += differences(parsed, self._host, dev=self._dev)
         return ConsulAgent(
             node=self._node(),
             server=self._server,
@@ -172,6 +173,18 @@ class _Translation:
                     name,
                     self._path(name) if KEYS[name].is_path else self._within_bounds(name, value),
                 )
+
+    def _dns(self) -> None:
+        parsed = self._parsed
+        if parsed.is_set("recursors"):
+            self._set("dns.recursors", "recursors", read_addresses(parsed, "recursors", self._host.interfaces))
+        if parsed.is_set(key := "dns_config.udp_answer_limit"):
+            self._set("dns.udp_limits_srv", key, True)
+        strategy = parsed.text(key := "dns_config.recursor_strategy")
+        if strategy in ("sequential", "random"):
+            self._set("dns.recursor_strategy", key, strategy)
+        elif strategy:
+            parsed.ignore(key, f"it must be sequential or random, not {strategy!r}")
 
     def _within_bounds(self, name: str, value: Any) -> Any:
         """Return the nearest value that Lictor allows."""
@@ -312,6 +325,10 @@ class _Translation:
         if sockets:
             path = self._host.path(sockets[0].removeprefix("unix://"))
             self._set("node.http_socket", "addresses.http", path)
+        if unused := [item for item in sockets if item != sockets[0]]:
+            self._warnings.append(
+                f"addresses.http: only the first Unix socket is served, and not {', '.join(unused)}"
+            )
         port = 0 if sockets and not addresses else self._port("http", 8500)
         self._set("node.http_port", "ports.http", port)
         if not port:

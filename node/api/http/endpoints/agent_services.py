@@ -78,7 +78,8 @@ async def service(ctx: Context, request: web.Request) -> web.StreamResponse:
         return row is None or row.content_hash != request.query["hash"]
 
     if request.query.get("hash"):
-        await _wait_for_change(ctx, lambda item: item == ("service", service_id), wait_of(request.query), has_changed)
+        wait_s = wait_of(request.query, ctx.options.default_wait_s)
+        await _wait_for_change(ctx, lambda item: item == ("service", service_id), wait_s, has_changed)
     rendered = current_row()
     if rendered is None:
         require_any_read(request, "service")
@@ -120,7 +121,8 @@ async def sidecars(ctx: Context, request: web.Request) -> web.StreamResponse:
         return item[0] == "service" or item[1].endswith(SIDECAR_SUFFIX)  # a stream's check follows its process
 
     if known := request.query.get("hash"):
-        await _wait_for_change(ctx, matters, wait_of(request.query), lambda: content_hash() != known)
+        wait_s = wait_of(request.query, ctx.options.default_wait_s)
+        await _wait_for_change(ctx, matters, wait_s, lambda: content_hash() != known)
     hidden = filtered_by_acls(len(ctx.local.services) < len(ctx.agent.local.services))
     return json_response(rows(), headers={"X-Consul-ContentHash": content_hash(), **hidden})
 

@@ -51,7 +51,7 @@ async def _stored(ctx: Context) -> dict[str, Coordinate]:
 
 async def _wait_for_change(ctx: Context, request: web.Request) -> dict[str, str]:
     """Run a blocking query on both the agents and the stored coordinates; return the response headers."""
-    options = read_options(request.query, request.headers)
+    options = read_options(request.query, request.headers, ctx.options.default_wait_s)
     mode = options.mode
     deadline = deadline_of(options)
     queries: tuple[tuple[Reads, str, dict[str, str]], ...] = (

@@ -130,7 +130,7 @@ async def list_all(ctx: Context, request: web.Request) -> web.StreamResponse:
 
     ``?for-watch`` (a Lictor extension) adds ``AgeSeconds``, and the events that are marked ``IsForOtherNodes``.
     """
-    options = read_options(request.query, request.headers)
+    options = read_options(request.query, request.headers, ctx.options.default_wait_s)
     name_filter = request.query.get("name", "")
     loop = asyncio.get_running_loop()
     deadline = deadline_of(options)

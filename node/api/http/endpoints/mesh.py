@@ -43,7 +43,7 @@ _FILTERS = ("source", "path", "method", "status")
 @routes.add("GET", "/v1/mesh/traffic", response=MeshTraffic)
 async def traffic(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Call, error and rejection rates between services, from all sidecars. Supports blocking queries."""
-    options = read_options(request.query, request.headers)
+    options = read_options(request.query, request.headers, ctx.options.default_wait_s)
     index, value = await ctx.mesh.read(options.min_index, options.wait_s)
     contact = ctx.backend.contact()
     headers = query_headers(index, contact.known_leader, contact.last_contact_ms, "stale")

@@ -31,7 +31,7 @@ from node.backend.selection.prepared_queries import (
     resolve_query,
     shuffled_by_distance,
 )
-from node.backend.selection.wan_addresses import TRANSLATED_HEADER, translate_instance
+from node.backend.selection.wan_addresses import translate_instance
 from node.server.acl_management.acl_writes import open_secrets, write_acl
 from raftstate.acl import WRITE
 from raftstate.model.rows.cluster_keys import query_secret_name
@@ -294,7 +294,6 @@ async def execute(ctx: Context, request: web.Request) -> web.StreamResponse:
     matches = shuffled_by_distance(found.instances, origin)[: limit or None]
     if ctx.agent.options.translates(found.datacenter):
         matches = list(map(translate_instance, matches))
-        headers = headers | TRANSLATED_HEADER
     value: ExecutedRow = {
         "Service": row.service.service,
         "Nodes": [peer_health_shape(found.peer, item) async for batch in batches(matches) for item in batch],

@@ -21,7 +21,7 @@ from node.backend.fairness.pages import PagedRows
 from node.backend.interface import UNREACHED_WAIT_S, QueryResult
 from node.backend.selection.locality import Location, distance
 from node.backend.selection.prepared_queries import location_near
-from node.backend.selection.wan_addresses import TRANSLATED_HEADER, translate_result
+from node.backend.selection.wan_addresses import translate_result
 from node.backend.state_reads.lock_reads import shows_lock
 from node.errors import NodeError, Refused
 from raftstate.model.values.filter import BadFilter
@@ -82,7 +82,7 @@ async def read(
     """
     if depends_on and not request.query.get("peer"):
         return await read(ctx, request, name, {**(params or {}), DEPENDS_ON: list(depends_on)}, rows=rows)
-    options = read_options(request.query, request.headers)
+    options = read_options(request.query, request.headers, ctx.options.default_wait_s)
     source = source_of(ctx, request, name, params or {}, prefers_view=options.cached and rows)
     plan = plan_read(source, options, request)
 
@@ -98,7 +98,6 @@ async def read(
         outcome.headers |= {"X-Cache": cache_status, "Age": str(result.last_contact_ms // 1000)}
     if source.is_remote and ctx.agent.options.translate_wan_addrs:
         outcome.raw = translate_result(name, result.raw)
-        outcome.headers |= TRANSLATED_HEADER
     if plan.is_repeatable and not (options.min_index or source.reports_on_other_rows()):
         outcome.query = (name, source.params, result.raw if result.unfiltered is msgspec.UNSET else result.unfiltered)
     return outcome

@@ -123,7 +123,9 @@ def check_scope(query: MultiMapping[str]) -> None:
             raise BadRequest(f'Invalid query parameter: "{name}" - {_SCOPES[name]}')
 
 
-def read_options(query: MultiMapping[str], headers: Mapping[str, str]) -> ReadOptions:
+def read_options(
+    query: MultiMapping[str], headers: Mapping[str, str], default_wait_s: float = DEFAULT_WAIT_S
+) -> ReadOptions:
     """Parse a read's parameters. Raises :class:`BadRequest`."""
     if not query and "Cache-Control" not in headers:
         return _DEFAULTS
@@ -138,7 +140,7 @@ def read_options(query: MultiMapping[str], headers: Mapping[str, str]) -> ReadOp
     min_index = _index(query["index"]) if "index" in query else 0
     wait_s = _wait(query["wait"]) if "wait" in query else 0.0
     if min_index:
-        wait_s = remaining_wait_s(min(wait_s or DEFAULT_WAIT_S, MAX_WAIT_S))
+        wait_s = remaining_wait_s(min(wait_s or default_wait_s, MAX_WAIT_S))
         wait_s += random.uniform(0.0, wait_s / 16)
     else:
         wait_s = 0.0
@@ -188,9 +190,9 @@ def _ages(cache_control: str) -> tuple[float | None, float | None]:
     return max_age_s, stale_if_error_s
 
 
-def wait_of(query: MultiMapping[str]) -> float:
+def wait_of(query: MultiMapping[str], default_wait_s: float) -> float:
     """Return the wait time in seconds, with jitter, for a blocking query that uses a hash instead of an index."""
-    wait_s = min(_wait(query.get("wait", "")) or DEFAULT_WAIT_S, MAX_WAIT_S)
+    wait_s = min(_wait(query.get("wait", "")) or default_wait_s, MAX_WAIT_S)
     return wait_s + random.uniform(0.0, wait_s / 16)
 
 

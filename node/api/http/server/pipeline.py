@@ -23,6 +23,7 @@ from node.api.http.server.response_formats import apply_format
 from node.api.http.server.screening import load_filter_parser, screen
 from node.backend.acl.token_versions import with_current_tokens
 from node.backend.protocol.callers import ActingFor
+from node.backend.selection.wan_addresses import TRANSLATED_HEADER
 from raftstate.model.values.input_warnings import WarningsTo
 lazy from node.api.http.server.datacenters import OtherDatacenters
 
@@ -54,6 +55,8 @@ class Pipeline:
                 raise
             except Exception as error:  # noqa: BLE001 - every error gets a response
                 response = error_response(request, error)
+        if ctx.agent.options.translate_wan_addrs:
+            response.headers[TRANSLATED_HEADER] = "true"
         report(ctx, endpoint, request, response, caller, warnings, started_at)
         return response
 

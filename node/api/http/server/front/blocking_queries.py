@@ -44,7 +44,8 @@ class Group:
 class ParkedQueries:
     """All parked requests of a listener."""
 
-    def __init__(self) -> None:
+    def __init__(self, default_wait_s: float) -> None:
+        self._default_wait_s = default_wait_s
         self._groups: dict[bytes, Group] = {}
         self._by_reader: dict[Client, Group] = {}
         self._tasks = Tasks("parked queries")
@@ -67,7 +68,7 @@ class ParkedQueries:
             return False  # the handler will get the same error and send the response
         if result is None or result.index != parked.min_index:
             return False
-        self._park(reader, head, parked, wait_of(parse_query(head.target.partition("?")[2])))
+        self._park(reader, head, parked, wait_of(parse_query(head.target.partition("?")[2]), self._default_wait_s))
         return True
 
     def _park(self, reader: Client, head: Head, parked: Parked, wait_s: float) -> None:

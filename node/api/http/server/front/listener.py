@@ -45,7 +45,7 @@ class HttpListener:
         self._aiohttp_requests = 0
         """How many requests that will end soon aiohttp is handling."""
         self.stale_read: StaleRead = app[CONTEXT].unfiltered.query_now
-        self.parking = ParkedQueries()
+        self.parking = ParkedQueries(app[CONTEXT].options.default_wait_s)
         self.read_intake = Intake()
         self.write_intake = Intake()
         """Separate, so that a session renewal does not wait behind a burst of reads."""

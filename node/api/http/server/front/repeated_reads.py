@@ -21,6 +21,7 @@ from node.api.http.server.front.heads import Head
 from node.api.http.server.front.responses import SERVER_SOFTWARE, current_date
 from node.api.http.server.request_metrics import response_counter
 from node.backend.interface import QueryResult
+from node.backend.selection.wan_addresses import TRANSLATED_HEADER
 from node.errors import NodeError
 from raftstate.metrics import Counter
 
@@ -58,8 +59,15 @@ class CachedResponse:
         self.tail = f"{extra_headers}Content-Type: {JSON_TYPE}\r\nContent-Length: {len(body)}\r\nDate: "
 
 
-CACHED_HEADERS = (FILTERED_HEADER, RESTRICTED_HEADER, "X-Consul-Default-ACL-Policy", "Content-Encoding", "Vary")
-"""Headers that show how ACLs or compression changed a response."""
+CACHED_HEADERS = (
+    FILTERED_HEADER,
+    RESTRICTED_HEADER,
+    "X-Consul-Default-ACL-Policy",
+    TRANSLATED_HEADER,
+    "Content-Encoding",
+    "Vary",
+)
+"""Headers that show how ACLs, settings or compression changed a response."""
 
 
 def store(head: Head, body: Body, response: web.Response, acls_enabled: bool) -> None:

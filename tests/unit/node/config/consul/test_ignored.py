@@ -1,11 +1,13 @@
 """Settings that are accepted without effect are named in a warning."""
 
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 from node.config.consul.keys import KEYS, RULES
-from node.config.consul.translate import InvalidConsulConfig
+from node.config.consul.this_host import this_host
+from node.config.consul.translate import InvalidConsulConfig, translate
 from tests.support.consul.agent_files import agent_of
 
 FILES = {"cert_file": "/c.pem", "key_file": "/k.pem", "ca_file": "/ca.pem"}
@@ -26,11 +28,59 @@ FILES = {"cert_file": "/c.pem", "key_file": "/k.pem", "ca_file": "/ca.pem"}
         ),
         ({"connect": {"enabled": False}}, "connect.enabled"),
         ({"ui": False}, "ui_config.enabled"),
+        ({"gossip_lan": {"probe_interval": "5s"}}, "gossip_lan.probe_interval"),
+        ({"gossip_lan": {"probe_timeout": "soon"}}, "gossip_lan.probe_timeout"),
+        ({"gossip_lan": {"suspicion_mult": 8}}, "gossip_lan.suspicion_mult"),
+        ({"disable_host_node_id": False}, "disable_host_node_id"),
+        ({"disable_coordinates": True}, "disable_coordinates"),
+        ({"disable_http_unprintable_char_filter": True}, "disable_http_unprintable_char_filter"),
+        ({"enable_debug": True}, "enable_debug"),
+        ({"performance": {"rpc_hold_timeout": "30s"}}, "performance.rpc_hold_timeout"),
+        ({"limits": {"grpc_max_conns_per_client": 500}}, "limits.grpc_max_conns_per_client"),
+        ({"default_query_time": "300"}, "default_query_time"),
+        ({"http_config": {"read_header_timeout": "0s"}}, "http_config.read_header_timeout"),
+        ({"dns_config": {"recursor_strategy": "fastest"}}, "dns_config.recursor_strategy"),
     ],
 )
 def test_a_setting_without_effect_gets_a_warning(config: dict[str, Any], key: str) -> None:
     (warning,) = agent_of(config, dev=True).warnings
     assert warning.startswith(f"{key} has no effect: ")
+
+
+SERVER = {"server": True, "bootstrap": True, "data_dir": "data", "bind_addr": "127.0.0.1"}
+
+
+@pytest.mark.parametrize(
+    ("differs", "same", "text"),
+    [
+        ({"domain": "mesh."}, {"domain": "Consul."}, "also answers for .consul"),
+        ({"domain": "mesh"}, {"domain": "mesh", "alt_domain": "consul"}, "also answers for .consul"),
+        ({"datacenter": "EU"}, {"datacenter": "eu"}, "Consul would use eu"),
+        ({"session_ttl_min": "1s"}, {"session_ttl_min": "10000ms"}, "set it on the client agents too"),
+        ({"default_query_time": "50s"}, {"default_query_time": "5m"}, "set it on the client agents too"),
+        ({"addresses": {"http": "unix:///a unix:///b"}}, {"addresses": {"http": "unix:///a"}}, "not unix:///b"),
+        ({"limits": {"http_max_conns_per_client": 5}}, {"limits": {"http_max_conns_per_client": 500}}, "loopback"),
+        ({"gossip_lan": {"probe_timeout": "3s"}}, {"gossip_lan": {"probe_timeout": "0.5s"}}, "liveness.node_ttl"),
+    ],
+)
+def test_only_a_value_that_consul_treats_differently_gets_a_warning(
+    differs: dict[str, Any], same: dict[str, Any], text: str
+) -> None:
+    (warning,) = agent_of(SERVER, differs).warnings
+    assert text in warning
+    assert agent_of(SERVER, same).warnings == ()
+
+
+def test_certificates_in_a_subdirectory_of_ca_path_get_a_warning(tmp_path: Path) -> None:
+    config = SERVER | {"ca_path": str(tmp_path)}
+    for name in ("empty", "..data"):  # the second is from Kubernetes
+        (tmp_path / name).mkdir()
+    (tmp_path / "..data" / "ca.pem").touch()
+    (tmp_path / "ca.pem").touch()
+    assert translate(config, this_host()).warnings == ()
+    (tmp_path / "empty" / "ca.pem").touch()
+    (warning,) = translate(config, this_host()).warnings
+    assert warning.startswith("tls.defaults.ca_path: the certificates in its subdirectories are not trusted")
 
 
 VERIFIES = {"verify_incoming": True}

@@ -201,7 +201,7 @@ def parked(source: Any, wait_s: float = 60.0) -> Parked:
 async def test_a_spurious_wakeup_keeps_requests_parked_until_their_timeout() -> None:
     query, log = Query(), list[str]()
     outcomes: list[bytes | Parked] = [parked(query), b"new"]
-    lot, head = ParkedQueries(), head_of()
+    lot, head = ParkedQueries(300.0), head_of()
     patient, hasty = (cast(Connection, Reader(name, log, outcomes)) for name in ("patient", "hasty"))
     lot.park(patient, head, parked(query))
     lot.park(hasty, head, parked(query, 0.0))
@@ -223,7 +223,7 @@ async def test_an_error_while_waiting_is_answered_and_not_retried() -> None:
     async def fails(name: str, params: Mapping[str, Any], min_index: int, wait_s: float) -> None:
         raise NodeError("planted")
 
-    lot = ParkedQueries()
+    lot = ParkedQueries(300.0)
     lot.park(
         cast(Connection, Reader("one", log, [b"told"])), head_of(), parked(SimpleNamespace(wait_for_change=fails))
     )
@@ -234,7 +234,7 @@ async def test_an_error_while_waiting_is_answered_and_not_retried() -> None:
 
 async def test_a_request_that_arrives_while_a_response_is_built_waits_for_the_next() -> None:
     query, log = Query(), list[str]()
-    lot, head = ParkedQueries(), head_of()
+    lot, head = ParkedQueries(300.0), head_of()
     late = cast(Connection, Reader("late", log, [b"second"]))
 
     class Slow(Reader):
@@ -254,7 +254,7 @@ async def test_a_request_that_arrives_while_a_response_is_built_waits_for_the_ne
 
 async def test_the_event_loop_runs_between_batches_of_responses() -> None:
     query, log = Query(), list[str]()
-    lot, head = ParkedQueries(), head_of()
+    lot, head = ParkedQueries(300.0), head_of()
     count = parking.RESPONSES_PER_ITERATION * 10
     for number in range(count):
         lot.park(cast(Connection, Reader(str(number), log, [b"x"] * 2)), head, parked(query))
