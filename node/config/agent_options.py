@@ -4,6 +4,7 @@ from pathlib import Path
 
 import msgspec
 
+from node.config.definitions.services_and_checks import REMOTE_SCRIPTS_DISABLED, SCRIPTS_DISABLED
 from node.host.ipv6 import HAS_IPV6
 from raftstate.model.values.address import listen_address
 
@@ -58,7 +59,7 @@ class AgentOptions(msgspec.Struct):
     external_checks: str = "on"
     """Whether this agent checks external nodes; see `NodeConfig`."""
     configured_scripts: frozenset[tuple[str, ...]] = frozenset()
-    """Commands of the checks in the agent's own configuration files, which are always allowed to run."""
+    """Commands of the checks in the agent's own configuration files, which only those files may register."""
     sync_interval_s: float = 60.0
     """Interval between full syncs with the catalog, before jitter is added."""
     register_wait_s: float = 5.0
@@ -90,6 +91,10 @@ class AgentOptions(msgspec.Struct):
         """Whether the addresses of a datacenter's nodes and services are replaced with their WAN addresses."""
         return self.translate_wan_addrs and datacenter.lower() != self.datacenter.lower()
 
-    def may_run(self, command: tuple[str, ...]) -> bool:
-        """Whether a check may run a command."""
-        return self.enable_script_checks or command in self.configured_scripts
+    def script_problem(self, command: tuple[str, ...], *, is_from_file: bool) -> str:
+        """Return why a check may not run its command; empty if it may, or has none."""
+        if not command or self.enable_script_checks:
+            return ""
+        if not is_from_file:
+            return REMOTE_SCRIPTS_DISABLED
+        return "" if command in self.configured_scripts else SCRIPTS_DISABLED

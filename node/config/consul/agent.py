@@ -7,6 +7,7 @@ from typing import Any
 import msgspec
 
 from node.config.consul.definitions import ConfiguredCheck, ConfiguredService
+from node.config.definitions.services_and_checks import CheckDefinition, sidecar_of
 from node.config.resolve import Rank, Source, flattened
 
 ORIGIN = "flags or Consul's files"
@@ -101,11 +102,15 @@ class Definitions:
 
     def scripts(self) -> frozenset[tuple[str, ...]]:
         """Return the commands that configured checks may run."""
-        if not self.local_scripts:
-            return frozenset()
+        return frozenset(check.args for check in self.script_checks()) if self.local_scripts else frozenset()
+
+    def script_checks(self) -> list[CheckDefinition]:
+        """Return the checks that run a command, including those within services and sidecars."""
+        services = [item.definition for item in self.services]
+        sidecars = [sidecar for service in services if (sidecar := sidecar_of(service, 0, "")) is not None]
         checks = [item.definition for item in self.checks]
-        checks += [check for service in self.services for check in service.definition.all_checks()]
-        return frozenset(check.args for check in checks if check.args)
+        checks += [check for service in (*services, *sidecars) for check in service.all_checks()]
+        return [check for check in checks if check.args]
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -2,7 +2,7 @@
 
 import ipaddress
 import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any, ClassVar
 
 import msgspec
@@ -44,6 +44,9 @@ _METHOD = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
 SCRIPTS_DISABLED = (
     "Scripts are disabled on this agent; to enable, configure 'enable_script_checks' or 'enable_local_script_checks' "
     "to true"
+)
+REMOTE_SCRIPTS_DISABLED = (
+    "Scripts are disabled on this agent from remote calls; to enable, configure 'enable_script_checks' to true"
 )
 
 
@@ -321,14 +324,12 @@ class ServiceDefinition(Wire, frozen=True):
         return ""
 
 
-def registration_problems(
-    service: ServiceDefinition, may_run: Callable[[tuple[str, ...]], bool] = lambda args: True
-) -> Iterator[tuple[CheckDefinition | None, str]]:
+def registration_problems(service: ServiceDefinition) -> Iterator[tuple[CheckDefinition | None, str]]:
     """Yield why an agent rejects a service or a sidecar, each time with the check that it concerns, if any."""
     if problem := service.problem():
         yield None, problem
     for check in service.all_checks():
-        if problem := check.problem(scripts_enabled=may_run(check.args)):
+        if problem := check.problem(scripts_enabled=True):
             yield check, problem
 
 
