@@ -42,6 +42,11 @@ Address = tuple[str, int]
 
 TIMEOUT_S = 10.0
 NONCE_BYTES = 32
+_SHARE_A_KEY = "give all agents the same `encrypt` key"
+_GIVE_A_CERTIFICATE = (
+    "this agent has verify_outgoing or verify_server_hostname, so give the server a certificate for "
+    "server.DATACENTER.DOMAIN (cert_file and key_file)"
+)
 
 
 class Joined(msgspec.Struct, frozen=True):
@@ -114,6 +119,8 @@ class TlsProof(NamedTuple):
     """Whether the server must present a certificate too."""
     acl_token: str = ""
     """For ``auto_encrypt``. Only a server that has presented its certificate gets it."""
+    server_verifier: Certificates | None = None
+    """For ``verify_outgoing``: what must accept the server's certificate, even if the rest is optional."""
 
 
 async def server_signature(server: AuthenticatedServer, token: bytes) -> tuple[bytes, bytes]:
@@ -126,12 +133,11 @@ async def server_signature(server: AuthenticatedServer, token: bytes) -> tuple[b
     return signature, hello.signed_part(server.certificate_hash)
 
 
-async def _verify_server(server: AuthenticatedServer, token: bytes, certificates: Certificates) -> None:
+async def _verify_server(
+    server: AuthenticatedServer, token: bytes, certificates: Certificates, advice: str = _SHARE_A_KEY
+) -> None:
     if await asyncio.to_thread(certificates.verify, *await server_signature(server, token)) != SERVER:
-        raise PkiError(
-            "the server has not presented a server's TLS certificate: give all agents the same `encrypt` key, "
-            "or use a join token"
-        )
+        raise PkiError(f"the server has not presented a server's TLS certificate: {advice}, or use a join token")
 
 
 async def _with_tls_proof(request: JoinRequest, server: AuthenticatedServer, tls: TlsProof) -> JoinRequest:
@@ -139,6 +145,8 @@ async def _with_tls_proof(request: JoinRequest, server: AuthenticatedServer, tls
 
     If the proof is optional, what fails is left out. The server then decides whether the rest is enough.
     """
+    if tls.server_verifier is not None:
+        await _verify_server(server, request.token, tls.server_verifier, _GIVE_A_CERTIFICATE)
     tolerated = () if tls.is_required else (NodeError,)
     if tls.is_required or tls.acl_token:
         with suppress(*tolerated):

@@ -18,7 +18,7 @@ class RpcTls(msgspec.Struct, frozen=True):
     """The TLS settings of Consul's RPC port, with which hosts prove their role when they join."""
 
     ca: str
-    """A file or a directory."""
+    """A file or a directory; empty on a server that only presents its certificate."""
     cert_file: str
     key_file: str
     server_name: str
@@ -54,6 +54,8 @@ class Joining:
     verifies_incoming: bool = False
     verifies_clients: bool = False
     """See `JoinPolicy` for these two."""
+    verifies_server: bool = False
+    """Whether this client agent joins only a server that proves a certificate from the CA of `tls_files`."""
     auto_encrypt: bool = False
     trusts_network: bool = False
     bootstrap_expect: int = 0

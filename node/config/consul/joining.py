@@ -21,6 +21,9 @@ NEEDS_PROOF = (
     f"-token-file FILE. Or, {trusted_network.ADVICE} on all agents"
 )
 UNVERIFIED = "verify_server_hostname has no effect, so any host with `encrypt` can become a server of a new cluster"
+UNVERIFIED_PEERS = (
+    "servers verify each other's certificates only with ca_file, cert_file, key_file and verify_server_hostname"
+)
 
 
 def read_joining(parsed: ParsedConfig, host: Host, *, dev: bool, is_final: bool, local: bool) -> Joining:
@@ -42,8 +45,9 @@ def read_joining(parsed: ParsedConfig, host: Host, *, dev: bool, is_final: bool,
         parsed.add_error("join_token_file", "is for joining a running cluster: remove it, or bootstrap_expect")
     tls_files = _read_tls(parsed, host)
     verify_incoming = parsed.boolean(_tls_key(parsed, "verify_incoming"))
-    verifies_incoming = server and verify_incoming and tls_files is not None
-    tls = tls_files if tls_files and (not secret or tls_files.verify_server_hostname or verifies_incoming) else None
+    with_ca = tls_files if tls_files is not None and tls_files.ca else None
+    verifies_incoming = server and verify_incoming and with_ca is not None
+    tls = with_ca if with_ca and (not secret or with_ca.verify_server_hostname or verifies_incoming) else None
     auto_encrypt = parsed.boolean("auto_encrypt.allow_tls" if server else "auto_encrypt.tls")
     has_token = any(map(parsed.boolean, ("acl.tokens.agent", "acl.tokens.default", "acl.enable_token_persistence")))
     has_proof = bool(secret or (tls and (tls.cert_file or (auto_encrypt and has_token))))
@@ -71,6 +75,7 @@ def read_joining(parsed: ParsedConfig, host: Host, *, dev: bool, is_final: bool,
         tls_files=tls_files,
         verifies_incoming=verifies_incoming and bool(secret),
         verifies_clients=verify_incoming and (parsed.denies_by_default() or not auto_encrypt),
+        verifies_server=_verifies_server(parsed, has_ca=with_ca is not None, is_certified=tls is not None),
         auto_encrypt=auto_encrypt,
         trusts_network=host.trusts_network,
         bootstrap_expect=initial_servers,
@@ -83,16 +88,32 @@ def _tls_key(parsed: ParsedConfig, name: str) -> str:
     return parsed.tls_key(name, "internal_rpc")
 
 
+def _verifies_server(parsed: ParsedConfig, *, has_ca: bool, is_certified: bool) -> bool:
+    """Return `Joining.verifies_server`, and warn of the keys that ask for it in vain."""
+    outgoing = _tls_key(parsed, "verify_outgoing")
+    hostname = _tls_key(parsed, "verify_server_hostname")
+    if parsed.boolean("server"):
+        if parsed.boolean(outgoing) and not is_certified and not parsed.boolean(hostname):
+            parsed.ignore(outgoing, UNVERIFIED_PEERS)
+        return False
+    enabled = list(filter(parsed.boolean, (outgoing, hostname)))
+    for key in () if has_ca else enabled:
+        parsed.ignore(key, "without ca_file or ca_path, this agent cannot verify the server that it joins")
+    return has_ca and bool(enabled)
+
+
 def _read_tls(parsed: ParsedConfig, host: Host) -> RpcTls | None:
-    """Return the certificates, unless they are incomplete."""
+    """Return the certificates, if a server has a key pair, or a client agent a CA."""
     ca_file, ca_path, cert_file, key_file = (
         host.path(parsed.text(_tls_key(parsed, name))) for name in ("ca_file", "ca_path", "cert_file", "key_file")
     )
     verify_server_hostname = parsed.boolean(_tls_key(parsed, "verify_server_hostname"))
     has_pair = bool(cert_file and key_file)
-    if not (ca_file or ca_path) or (parsed.boolean("server") and not has_pair):
-        if verify_server_hostname and parsed.boolean("server"):
-            parsed.warnings.append(f"{UNVERIFIED}: set ca_file, cert_file and key_file")
+    has_ca = bool(ca_file or ca_path)
+    is_server = parsed.boolean("server")
+    if is_server and verify_server_hostname and not (has_ca and has_pair):
+        parsed.warnings.append(f"{UNVERIFIED}: set ca_file, cert_file and key_file")
+    if not (has_pair if is_server else has_ca):
         return None
     name = f"server.{parsed.text('datacenter', 'dc1')}.{parsed.text('domain', 'consul').rstrip('.')}".lower()
     return RpcTls(ca_file or ca_path, cert_file if has_pair else "", key_file, name, verify_server_hostname)

@@ -19,6 +19,12 @@ _ENROLLMENT_KEYS = (
     *("retry_join_wan", "start_join_wan"),
 )
 """The prefixes of the keys that decide who a node is, and how it proves that."""
+_OUTGOING_KEYS = (
+    "tls.defaults.verify_outgoing",
+    "tls.internal_rpc.verify_outgoing",
+    "tls.defaults.verify_server_hostname",
+)
+"""These hold anyway, because such a node knows its servers' CA from its files or its token."""
 _REASON = "this node's identity and credentials come from its cluster.toml or its join token"
 
 
@@ -26,7 +32,8 @@ def translate_overlay(config: Mapping[str, Any], base: Configuration, host: Host
     """Translate a merged configuration, with only the settings that it sets or implies. Raises ConfigErrors."""
     parsed = classify_keys(config)
     given = list(filter(parsed.is_set, parsed.values))
-    if problems := [f"{key}: cannot be used here: {_REASON}" for key in given if key.startswith(_ENROLLMENT_KEYS)]:
+    refused = [key for key in given if key.startswith(_ENROLLMENT_KEYS) and key not in _OUTGOING_KEYS]
+    if problems := [f"{key}: cannot be used here: {_REASON}" for key in refused]:
         raise ConfigErrors("the configuration", problems)
     context = _context(base)
     without = translate(context, host)
@@ -45,7 +52,8 @@ def translate_overlay(config: Mapping[str, Any], base: Configuration, host: Host
     }
     if values.get("node.bind_address", "::") not in ANY_ADDRESS and "advertise_addr" not in given:
         values["node.advertise_address"] = values["node.bind_address"]
-    warnings = tuple(text for text in agent.warnings if text not in without.warnings)
+    added_warnings = [text for text in agent.warnings if text not in without.warnings]
+    warnings = tuple(text for text in added_warnings if not text.startswith(_OUTGOING_KEYS))
     tables: dict[str, dict[str, Any]] = {}
     for key, value in values.items():
         table, _, name = key.partition(".")

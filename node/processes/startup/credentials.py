@@ -2,7 +2,7 @@
 
 import logging
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 
 import msgspec
 
@@ -40,15 +40,28 @@ class SharedCredential(msgspec.Struct, frozen=True):
     tls: TlsProof | None
     role: str
     servers: Sequence[AgentInfo]
+    find_more: Callable[[], Awaitable[Sequence[AgentInfo]]] | None = None
+    """Returns the servers to try when none of `servers` will do."""
 
     async def present(self, node: str) -> Joined:
+        try:
+            return await self._present_to(self.servers, node)
+        except NodeError:
+            found = await self.find_more() if self.find_more is not None else ()
+            tried = set(map(_endpoint, self.servers))
+            others = {_endpoint(server): server for server in found if _endpoint(server) not in tried}
+            if not others:
+                raise
+        return await self._present_to(others.values(), node)
+
+    async def _present_to(self, servers: Iterable[AgentInfo], node: str) -> Joined:
         problems = []
-        for server in self.servers:
+        for server in servers:
             if server.node == node and self.role == SERVER:
                 continue
             token = create_token(self.secret.join_key, self.role, int(time.time()) + TOKEN_TTL_S, shared=True)
             try:
-                joined = await join((server.address, server.rpc_port), token, node, self.tls)
+                joined = await join(_endpoint(server), token, node, self.tls)
             except NodeError as error:
                 problems.append(f"{server.node} does not accept this agent yet: {error}")
             else:
@@ -59,3 +72,7 @@ class SharedCredential(msgspec.Struct, frozen=True):
     def is_rejected(self, error: NodeError) -> bool:
         """Never: the servers may still be bootstrapping, or lack this agent's ACL token."""
         return False
+
+
+def _endpoint(server: AgentInfo) -> Address:
+    return server.address, server.rpc_port

@@ -1,6 +1,7 @@
 """Checks whether the TLS certificates in a Consul configuration can prove an agent's role when it joins."""
 
 from collections.abc import Callable
+from dataclasses import replace
 
 from msgspec.structs import asdict
 
@@ -17,6 +18,12 @@ def configured_certificates(agent: ConsulAgent) -> ConsulCertificates | None:
     """Return the agent's certificates without checking them; None if its configuration names none."""
     files = agent.joining.tls_files
     return ConsulCertificates(**asdict(files)) if files is not None else None
+
+
+def server_verifier(agent: ConsulAgent) -> ConsulCertificates | None:
+    """Return a verifying client agent's CA, without its own certificate, which may be unusable."""
+    certificates = configured_certificates(agent) if agent.joining.verifies_server else None
+    return replace(certificates, cert_file="", key_file="") if certificates is not None else None
 
 
 def usable_certificates(

@@ -102,6 +102,8 @@ class ConsulCertificates:
         return any(name.lower() in accepted for name in names.get_values_for_type(x509.DNSName))
 
     def _roots(self) -> list[x509.Certificate]:
+        if not self.ca:
+            raise PkiError("this server has no ca_file")
         return _certificates(read_cas(self.ca))
 
     def _verifier(self) -> verification.ClientVerifier:

@@ -1,4 +1,4 @@
-"""Servers that verify certificates admit neither a client agent nor a datacenter that has only ``encrypt``."""
+"""Where certificates are verified, ``encrypt`` alone proves no client agent, server or datacenter."""
 
 import json
 import os
@@ -114,6 +114,47 @@ def test_certificates_that_are_added_later_keep_out_only_new_hosts(site: Site) -
     site.start("earlier", {"acl": {"enabled": True}})
     holds(lambda: accepts_writes(site.api("earlier", MANAGEMENT)))
     holds(lambda: has_members(site.api("a", MANAGEMENT), "a", "earlier", "automatic"))
+
+
+@pytest.mark.parametrize("key", ["verify_outgoing", "verify_server_hostname"])
+def test_a_verifying_client_joins_only_a_server_from_its_ca(site: Site, key: str) -> None:
+    site.start("a", SERVER)  # the cluster begins without certificates
+    site.start("earlier", {})
+    holds(lambda: has_members(site.api("a"), "a", "earlier"))
+    other_ca = {"ca_file": str(certificates.create_node_ca(site.directory / "other").ca)}
+    lost_pair = {"cert_file": str(site.directory / "lost.pem"), "key_file": str(site.directory / "lost.key")}
+    site.start("trusting", site.ca | lost_pair | {key: True})
+    site.wait_for_log("trusting", "the server has not presented a server's TLS certificate")
+    assert has_members(site.api("a"), "a", "earlier")
+
+    pair = {name: value for name, value in site.tls("server.dc1.consul").items() if name in lost_pair}
+    site.start("a", SERVER | pair)
+    site.start("doubting", other_ca | {key: True})
+    site.wait_for_log("doubting", "was not issued by")
+    site.start("earlier", other_ca | {key: True})
+    holds(lambda: accepts_writes(site.api("earlier")) and accepts_writes(site.api("trusting")))
+    holds(lambda: has_members(site.api("a"), "a", "earlier", "trusting"))
+
+    token_file = site.directory / "join.token"
+    token_file.write_text(site.api("a").put("/v1/operator/join-token", {}).json()["Token"])
+    ports = site.ports["a"] | _own_ports(site, "doubting")
+    site.start("doubting", other_ca | {key: True, "join_token_file": str(token_file), "ports": ports})
+    holds(lambda: accepts_writes(site.api("doubting")))
+
+
+def test_only_verify_server_hostname_needs_the_servers_name_and_passes_over_another_cluster(site: Site) -> None:
+    unverified = {"verify_incoming": False}
+    site.start("a", SERVER | site.tls("client.dc1.consul") | unverified, is_old=True)
+    site.start("outgoing", site.ca | {"verify_outgoing": True})
+    holds(lambda: has_members(site.api("a"), "a", "outgoing"))
+
+    site.ports["b"] = dict(zip(("http", "server", "serf_lan"), free_ports(3), strict=True))
+    both = [f"127.0.0.1:{site.ports[name]['serf_lan']}" for name in "ab"]
+    site.start("named", site.ca | VERIFY_NAME | {"retry_join": both})
+    site.wait_for_log("named", "the server has not presented a server's TLS certificate")
+    site.start("b", SERVER | site.tls("server.dc1.consul") | VERIFY_NAME | unverified)
+    holds(lambda: has_members(site.api("b"), "b", "named"))
+    assert has_members(site.api("a"), "a", "outgoing")
 
 
 def test_a_datacenter_needs_its_own_server_certificate_or_a_join_token(site: Site) -> None:

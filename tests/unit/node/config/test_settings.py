@@ -128,6 +128,7 @@ def test_secrets_are_hidden_and_pending_values_shown(tmp_path: Path) -> None:
         ({"log_json": True, "log_file": "logs/"}, {"log.json": True, "log.file": "/srv/logs/"}),
         ({"ports": {"dns": 8600}}, {"node.dns_port": 8600}),
         ({"acl": {"tokens": {"agent": "x"}}}, {}),
+        ({"verify_outgoing": True, "tls": {"internal_rpc": {"verify_outgoing": True}}}, {}),
         ({"acl_default_policy": "allow"}, {"cluster.acl_default_policy": "allow"}),
         ({"acl_datacenter": "dc1"}, {"cluster.primary_datacenter": "dc1"}),
         ({"bind_addr": "10.0.0.5"}, {"node.bind_address": "10.0.0.5", "node.advertise_address": "10.0.0.5"}),

@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 
 from node.errors import PkiError
 from node.host.x509 import key_pem
-from node.processes.startup.join_certificates import usable_certificates
+from node.processes.startup.join_certificates import server_verifier, usable_certificates
 from node.security.tls.certificates import certificate_pem
 from node.security.tls.consul_certificates import ConsulCertificates
 from raftstate.clock import utc_now
@@ -117,3 +117,26 @@ def test_a_server_of_another_datacenter_needs_that_datacenters_name(tmp_path: Pa
     own, other = (files(tmp_path / name, issue(f"server.{name}.consul", CA)) for name in ("dc1", "dc2"))
     assert [own.verify(other.sign(b""), b"", name) for name in ("DC2", "dc3", "")] == ["server", "client", "client"]
     assert own.verify(own.sign(b""), b"", "dc2") == "client"
+
+
+@pytest.mark.parametrize(
+    ("config", "verifies", "is_ignored"),
+    [
+        ({"verify_outgoing": True, "ca_file": "ca.pem"}, True, False),
+        ({"tls": {"defaults": {"verify_server_hostname": True, "ca_path": "cas"}}}, True, False),
+        (
+            {"verify_outgoing": True, "ca_file": "ca", "tls": {"internal_rpc": {"verify_outgoing": False}}},
+            False,
+            False,
+        ),
+        ({"ca_file": "ca.pem"}, False, False),
+        ({"verify_outgoing": True}, False, True),
+        ({"verify_outgoing": True, "server": True, "ca_file": "a", "cert_file": "b", "key_file": "c"}, False, True),
+    ],
+)
+def test_verify_outgoing_applies_to_a_client_with_a_ca_and_otherwise_warns(
+    config: dict[str, object], verifies: bool, is_ignored: bool
+) -> None:
+    agent = agent_of(config | {"encrypt": "A" * 32, "data_dir": "data"})
+    assert (server_verifier(agent) is not None) == verifies
+    assert any("verify_outgoing has no effect" in warning for warning in agent.warnings) == is_ignored
