@@ -141,6 +141,8 @@ class ConfigEntries(Table[tuple[str, str], ConfigEntry]):
         """By the lower-case names of the services on which their validity depends."""
         self.by_external: dict[str, dict[tuple[str, str], ConfigEntry]] = {}
         """``terminating-gateway`` entries, indexed by the lower-case names of their services, including ``*``."""
+        self.with_destination: dict[str, dict[tuple[str, str], ConfigEntry]] = {}
+        """The entries that have a ``Destination``, by kind."""
         self.spellings = EntrySpellings()
         self.listeners = ListenerCompiler()
         """Caches the parts of gateway plans. It is not replicated state: only queries use it."""
@@ -167,6 +169,8 @@ class ConfigEntries(Table[tuple[str, str], ConfigEntry]):
         yield self.by_name, name_key(row.name)
         for name in references_in(row.kind, row.entry):
             yield self.by_reference, name_key(name)
+        if row.entry.get("Destination"):
+            yield self.with_destination, row.kind
         if row.kind == TERMINATING_GATEWAY.name:
             for name in {name_key(str(item.get("Name", ""))) for item in row.entry.get("Services") or ()}:
                 yield self.by_external, name

@@ -195,7 +195,7 @@ def show(args: Args) -> None:
     entry = api.config.entry("service-defaults", name).find() or {}
     response = api.mesh.traffic().send()
     traffic = response.json()
-    status = api.mesh.status().fetch()
+    status = api.mesh.status_of(name).fetch()
     problems = [problem for problem in status["Troubles"] if name in (problem["Service"], problem["Source"])]
     note_traffic_gaps(response)
     if unverified := status.get("Unverified"):

@@ -7,6 +7,7 @@ from typing import Any
 from node.backend.acl.reading import Reader
 from node.backend.interface import Reads
 from node.backend.new_defaults import as_looked_up
+from node.backend.service_rules import entry_rows
 from raftstate.entries import BadEntry, compile_plan
 
 
@@ -17,7 +18,7 @@ async def chain_uses_hidden_entry(unfiltered: Reads, reader: Reader, service: st
     """
     if reader.can_read_all("service"):
         return False
-    rows = (await unfiltered.query("config.list", {}, mode="stale")).value
+    rows = (await entry_rows(unfiltered, [service], "stale")).value
     stored = await as_looked_up(unfiltered, {(row["Kind"], row["Name"]): row for row in rows})
     used: list[Mapping[str, Any]] = []
 

@@ -18,6 +18,7 @@ from node.backend.fairness.scheduler import batches, pause
 from node.backend.interface import Contact, QueryResult, ReadMode, Reads
 from node.backend.new_defaults import as_looked_up
 from node.backend.protocol.declarations import spec_of
+from node.backend.service_rules import entry_rows
 from node.errors import Refused
 from raftstate.acl import DENY_ALL, READ, WRITE
 from raftstate.entries import BadEntry, compile_plan
@@ -165,7 +166,7 @@ class FilteredBackend:
         self, mode: ReadMode, service: str, datacenter: str = "", cluster: str = "", port: str = ""
     ) -> Plan:
         """Return a service's routing plan, compiled only from the entries that the token may read."""
-        rows = (await self.query("config.list", {}, mode=mode)).value
+        rows = (await entry_rows(self, [service], mode)).value
         entries = await as_looked_up(self, {(row.pop("Kind"), row.pop("Name")): row for row in map(dict, rows)})
         try:
             return compile_plan(

@@ -206,6 +206,8 @@ class GetEnforcement(OperatorRpc[Enforcement], frozen=True):
     """If set, that state must arrive first."""
     accepts_recent: bool = False
     """Whether the last result for the same question will do. In a large mesh, it may be seconds old."""
+    omits_others: bool = False
+    """Whether only the proxies of `services` matter, for any subject. Servers of 0.15.0 still compare all."""
 
 
 class ProxyStatus(msgspec.Struct, frozen=True, array_like=True):

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from node.backend.interface import ReadMode, Reads
 from node.backend.new_defaults import as_looked_up
+from node.backend.service_rules import entry_rows
 from raftstate.entries.certificate_status import CertificateStatus, certificate_statuses
 from raftstate.entries.gateway_status import Entries, services_behind
 from raftstate.entries.ingress import INGRESS, wildcard_ports
@@ -21,20 +22,26 @@ from raftstate.model.values.listener_name import is_listener, listener_service
 from raftstate.model.values.name_case import name_key
 
 
-async def entries_of(backend: Reads, mode: ReadMode = "default") -> Entries:
-    """Return all configuration entries that the backend can read."""
-    return (await entries_with_indexes(backend, mode))[0]
+async def entries_of(backend: Reads, mode: ReadMode = "default", services: Iterable[str] | None = None) -> Entries:
+    """Return the entries that the backend can read. With ``services``, it may omit unrelated ones."""
+    return (await entries_with_indexes(backend, mode, services))[0]
 
 
 async def entries_with_indexes(
-    backend: Reads, mode: ReadMode = "default"
+    backend: Reads, mode: ReadMode = "default", services: Iterable[str] | None = None
 ) -> tuple[Entries, dict[tuple[str, str], int]]:
     """Return the same entries, and the ``ModifyIndex`` of each."""
-    rows: list[dict[str, Any]] = (await backend.query("config.list", {"kind": ""}, mode=mode)).value
+    rows: list[dict[str, Any]] = (await entry_rows(backend, services, mode)).value
     metadata_keys = ("Kind", "Name", "CreateIndex", "ModifyIndex")
     entries = {(row["Kind"], row["Name"]): {key: row[key] for key in row if key not in metadata_keys} for row in rows}
     indexes = {(row["Kind"], row["Name"]): row.get("ModifyIndex", 0) for row in rows}
     return await as_looked_up(backend, entries), indexes
+
+
+async def entries_for_ingress(backend: Reads, service: str) -> Entries:
+    """Return the entries that `ingress_routes_to` needs. An ingress gateway may route to any service."""
+    entries = await entries_of(backend, services=[service])
+    return await entries_of(backend) if gateways(entries) else entries
 
 
 async def gateways_to(
@@ -89,6 +96,8 @@ async def _wildcard_candidates(backend: Reads, datacenter: str, entries: Entries
 
 async def ingress_routes_to(backend: Reads, datacenter: str, service: str, entries: Entries) -> list[IngressPath]:
     """Return the ingress routes to a service, including indirect ones through a router, splitter or resolver."""
+    if not gateways(entries):
+        return []
     names = await _wildcard_candidates(backend, datacenter, entries)
     backends = {item for gateway in gateways(entries) for item, _, _ in services_behind(gateway, entries, names)}
     route_backends = {service}

@@ -49,7 +49,9 @@ from raftstate.model.rows.catalog import Check, InstanceHealth, ServiceInstance
 from raftstate.model.rows.exposed_key import ExposedKey
 from raftstate.model.rows.intention import ANY_PORT, AUDIT, Intention
 from raftstate.model.rows.linked_trust import RevocationGap
+from raftstate.model.values.clusters import split_qualified_name
 from raftstate.model.values.identity import Identity
+from raftstate.model.values.name_case import name_key
 from raftstate.model.values.pods import SYNC_PREFIX
 
 # A streak is sustained once it has at least this many failures and has lasted at least this long.
@@ -120,6 +122,9 @@ class Evidence:
     """Seconds since the epoch."""
     is_complete: bool = False
     """Whether nothing is hidden and there is a leader, so that what is absent does not exist."""
+    focus: frozenset[str] | None = None
+    """The keys of the services whose entries and intentions were read; None for all. Findings about other services
+    may be incomplete or wrong."""
     modified: Mapping[Key, int] = field(default_factory=dict)
     """The ``ModifyIndex`` of each entry."""
     is_local: bool = False
@@ -276,8 +281,14 @@ class Evidence:
         """The destinations outside the mesh that apps have connected to in the last few minutes."""
         return [row for row in self.traffic.egress if self.now - row.last_connection < EGRESS_RECENT_S]
 
+    def examines(self, service: str) -> bool:
+        """Whether a service's entries and intentions are known."""
+        return self.focus is None or name_key(split_qualified_name(service)[0]) in self.focus
+
     def allows(self, source: str, target: str) -> bool:
-        """Whether any instance of ``source`` may call any instance of ``target``, or the target does not exist."""
+        """Whether any instance of ``source`` may call any instance of ``target``, or that is unknown or missing."""
+        if not self.examines(target):
+            return True
         if identities := self.identities_behind(target):
             return any(self.allows(source, identity) for identity in identities)
         callees = self.traffic.proxies_of(target)

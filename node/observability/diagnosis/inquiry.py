@@ -13,6 +13,7 @@ from node.observability.diagnosis import ingress
 from node.observability.diagnosis.catalog import paths as codes
 from node.observability.diagnosis.collector import Collector
 from node.observability.diagnosis.collector.ends import End
+from node.observability.diagnosis.collector.focus import Question
 from node.observability.diagnosis.collector.mesh import collect_mesh, with_probes
 from node.observability.diagnosis.collector.path import PathCollector
 from node.observability.diagnosis.declared import DeclaredListener, object_id
@@ -69,7 +70,9 @@ async def explain_calls(
     path = await PathCollector(collector, source, destination, request).collect()
     if (first := next(blockers(Evidence(), path), None)) is None or first.cause in _REPORTED_CAUSES:
         await collector.view.refresh()
-    evidence, _ = await collect_mesh(collector, no_leader, on_path=sorted(path.called_services))
+    called = sorted(path.called_services)
+    question = Question((path.source, path.verdict.service, *called))
+    evidence, _ = await collect_mesh(collector, no_leader, on_path=called, question=question)
     callers = proxies_of(evidence, [caller for caller in path.callers if caller.is_running])
     probes = {} if first else await collector.probe_upstreams(callers, path.destination)
     diagnosis = await diagnose(replace(evidence, upstream_probes=probes), with_problems=False)

@@ -30,6 +30,7 @@ class Scope:
     def __init__(self, question: GetEnforcement) -> None:
         self._subjects = frozenset(question.subjects)
         self._for_all = self._subjects & _FOR_ALL
+        self._omits_others = question.omits_others
         has_intentions = Subject.INTENTIONS in self._subjects
         self._services = frozenset(map(name_key, question.services)) if has_intentions else frozenset()
 
@@ -40,6 +41,8 @@ class Scope:
         if is_destination and Subject.DEFAULT_POLICY in self._subjects:
             subjects |= {Subject.DEFAULT_POLICY}
         is_named = (is_destination and WILDCARD in self._services) or any(map(self._names, services))
+        if self._omits_others and not (is_named or gateway):
+            return frozenset()
         if is_named or (gateway in GATEWAYS and Subject.GATEWAYS in self._subjects):
             subjects |= {Subject.INTENTIONS}
         return subjects
@@ -50,7 +53,8 @@ class Scope:
     def services_in(self, store: Store) -> list[str]:
         """Return at least the services whose proxies are affected."""
         table = store.services
-        if self._subjects - {Subject.INTENTIONS} or WILDCARD in self._services:
+        concerns_all = self._subjects - {Subject.INTENTIONS} and not self._omits_others
+        if concerns_all or WILDCARD in self._services:
             return list(table.by_destination)
         named = (name for service in self._services for name in table.destination_spellings.of(service))
         return list({*named, *table.gateways})

@@ -50,6 +50,10 @@ class Mesh(Subject):
         """The mesh's problems; with ``objects``, also the state of each object."""
         return self._read("/v1/mesh/status", switches(fresh=fresh, objects=objects))
 
+    def status_of(self, service: str) -> Read[MeshStatus]:
+        """The problems of a service and of its calls. An agent of 0.15.0 lists those of the whole mesh."""
+        return self._read("/v1/mesh/status", {"service": service})
+
     def why(self, params: Params) -> Read[Why]:
         """The first problem that blocks the calls between two services, or to a URL."""
         return self._read("/v1/mesh/why", params)

@@ -76,7 +76,7 @@ async def service_kinds(ctx: Context, request: web.Request) -> web.StreamRespons
 
     If some nodes are hidden, it also has the other readable services, with an empty kind. The catalog may omit them.
     """
-    entries = await entries_of(ctx.backend, mode="stale")
+    entries = await entries_of(ctx.backend, mode="stale", services=())
     kinds = await _gateway_kinds(ctx, entries)
     external = [
         name for (kind, name), entry in entries.items() if kind == SERVICE_DEFAULTS.name and stored_destination(entry)

@@ -9,11 +9,13 @@ from aiohttp import web
 from node.api.http.endpoints.exposition import Sample, gauge_lines
 from node.api.http.reads.shared_datacenters import shared_services
 from node.api.http.requests.context import Context
+from node.api.http.requests.errors import BadRequest
 from node.api.http.responses.respond import filtered_by_acls, json_response
 from node.backend.fairness.subtasks import subtask
 from node.errors import NoLeader
 from node.observability.diagnosis.collector import Collector
 from node.observability.diagnosis.collector.changes import recent_entries
+from node.observability.diagnosis.collector.focus import WHOLE_MESH, Question
 from node.observability.diagnosis.collector.mesh import collect_mesh, with_links
 from node.observability.diagnosis.engine import Diagnosis
 from node.observability.diagnosis.events import SELECTOR, finding_events
@@ -24,6 +26,7 @@ from node.observability.liveness.roster import lost_quorum
 
 LEADER_POLL_S = 0.5
 """How often a request in progress checks that there is still a leader."""
+_ABOUT_ALL = frozenset({"fresh", "objects", "events", "format"})
 HELP_TEXTS = {
     HEALTHY_METRIC: "1 if the whole mesh was verified and has no problem.",
     FINDING_METRIC: "1 for each problem and warning of lictor status.",
@@ -49,8 +52,10 @@ async def status(ctx: Context, request: web.Request) -> web.StreamResponse:
 
     ``?fresh`` waits for current reports from the sidecars, and probes ports. ``?objects`` adds the state
     of every declared object. ``?events`` adds when each finding began and ended. ``?format=prometheus`` returns
-    the findings as gauges.
+    the findings as gauges. ``?service`` examines and lists only the problems of that service and of its calls.
     """
+    if "service" in request.query and (not request.query["service"] or _ABOUT_ALL & request.query.keys()):
+        raise BadRequest(f"service needs a name, and cannot be combined with {', '.join(sorted(_ABOUT_ALL))}")
     collector = collector_of(ctx)
     no_leader = await lost_quorum(ctx.unfiltered)
     if not no_leader:
@@ -77,7 +82,9 @@ async def _status(collector: Collector, request: web.Request, no_leader: str) ->
         problems = (await diagnose(evidence)).problems
         if not any(item.level == STOPPED and item.callers and item.cause != "sidecar" for item in problems):
             await collector.view.refresh()
-    evidence, census = await collect_mesh(collector, no_leader, probe=wants_fresh)
+    service = request.query.get("service", "")
+    question = Question([service], with_upstreams=True) if service else WHOLE_MESH
+    evidence, census = await collect_mesh(collector, no_leader, probe=wants_fresh, question=question)
     evidence = await with_links(collector, evidence)
     diagnosis = await diagnose(evidence)
     headers = filtered_by_acls(census.is_filtered)
@@ -105,6 +112,9 @@ async def _status(collector: Collector, request: web.Request, no_leader: str) ->
         "CertificateRenewal": evidence.renewal,
         "DefaultIntentionPolicy": "allow" if collector.default_allow else "deny",
     }
+    if service:
+        own = [item for item in diagnosis.problems if service in (item.service, item.source)]
+        body |= {"Troubles": own, "Healthy": False, "Notes": ()}
     if evidence.migration is not None:
         body["Migration"] = evidence.migration
     if evidence.probed_servers:

@@ -15,7 +15,7 @@ from raftstate.model.rows.intention import Intention
 
 async def may_read_requests(ctx: Context, service: str) -> bool:
     """Return False if the proxies certainly relay the service's calls as TCP. Raises NodeError."""
-    entries = await entries_of(ctx.unfiltered, mode="stale")
+    entries = await entries_of(ctx.unfiltered, mode="stale", services=[service])
     proxies = await ctx.unfiltered.query("health.connect", {"service": service}, mode="stale")
     matching = await ctx.unfiltered.query("intentions.match", {"by": "destination", "name": service}, mode="stale")
     if proxies.filtered or matching.filtered:  # by another datacenter
@@ -43,7 +43,7 @@ def _entries_need_http(entries: Entries, service: str) -> bool:
 
 async def callers_with_old_connections(ctx: Context, service: str) -> list[str]:
     """Return the callers whose connections are relayed as TCP, although all of the service's ports have HTTP now."""
-    entries = await entries_of(ctx.unfiltered, mode="stale")
+    entries = await entries_of(ctx.unfiltered, mode="stale", services=[service])
     by_port = dict(port_protocols(entries.get(("service-defaults", service))))
     if not {declared_protocol(entries, service), *by_port.values()}.issubset(HTTP_PROTOCOLS):
         return []

@@ -101,7 +101,7 @@ async def statuses_of(
     if not rows and not instance and stored_destination((await defaults_of(collector, service))[0]):
         statuses = [InstanceStatus(service, "", lacks_gateway=True, is_external=True)]
     if any(item.lacks_gateway for item in statuses):
-        linked_to = tuple(ExternalServices(await entries_of(collector.backend)).gateways_of(service))
+        linked_to = tuple(ExternalServices(await entries_of(collector.backend, services=())).gateways_of(service))
         statuses = [msgspec.structs.replace(item, linked_gateways=linked_to) for item in statuses]
     return statuses, proxies, apps
 

@@ -72,6 +72,8 @@ def missing_services(evidence: Evidence) -> Iterator[Finding]:
     # Calls are known to fail only if a route or upstream has no other destination. A failover target may be unused.
     sole_targets = {targets[0] for name in called if len(targets := routing.targets(name)) == 1}
     for name, users in declared.users.items():
+        if not evidence.examines(name):
+            continue
         exists = _exists(evidence, name)
         cluster = split_qualified_name(name)[1]
         is_served = exists and (evidence.endpoints.get(name) or name in declared.terminating_gateways)

@@ -12,20 +12,22 @@ from proxy.authz.other_spellings import allows_all, destination_of, source_of
 from raftstate.entries import literal_patterns
 from raftstate.model.rows.catalog import SIDECAR_SUFFIX
 from raftstate.model.rows.intention import DENY
-from raftstate.model.values.name_case import ANY_CASE_KINDS, Spellings
+from raftstate.model.values.name_case import ANY_CASE_KINDS, Spellings, name_key
 from raftstate.state.intentions import describe
 
 
 @rule
 def other_spellings(evidence: Evidence) -> Iterator[Finding]:
     """The services that are registered in several spellings, and the entries and denials for another spelling."""
-    registered = Spellings(evidence.services)
-    for name in sorted(evidence.services):
+    focus = evidence.focus
+    services = {name for name in evidence.services if focus is None or name_key(name) in focus}
+    registered = Spellings(services)
+    for name in sorted(services):
         names = registered.of(name)
         is_sidecar = name.endswith(SIDECAR_SUFFIX) and registered.others(name.removesuffix(SIDECAR_SUFFIX))
         if len(names) > 1 and name == names[0] and not is_sidecar:
             yield codes.SERVICE_TWINS(service=name, names=names)
-    used = Spellings(evidence.services | evidence.upstreams())
+    used = Spellings(services | evidence.upstreams())
     for kind, name in sorted(evidence.entries) if evidence.ignores_case else ():
         for service in used.others(name) if kind in ANY_CASE_KINDS else ():
             if (kind, service) not in evidence.entries:
