@@ -1,5 +1,6 @@
 """The third layer of a server: the backend that reads and writes. Each subject's `install` builds on it."""
 
+import asyncio
 import time
 from collections.abc import Awaitable, Callable
 from typing import Any
@@ -123,6 +124,7 @@ class ServerCore:
 
         self.tokens = create_token_resolver(config, self.backend) if config.acl_enabled else None
         self.configured_tokens = ConfiguredTokens(self.backend, self.peers, self.tokens)
+        self._lockout_turn = asyncio.Lock()
         self.access = self._make_access()
         """Authorizes the calls of client agents; None if ACLs are disabled."""
 
@@ -152,7 +154,9 @@ class ServerCore:
     async def apply_acl_write(self, command: Command, *, request_id: str | None = None) -> Applied:
         """Apply a write that may change ACLs; see `node.server.acl_management.lockout`."""
         await self.configured_tokens.require_revocable(command)
-        return await apply_unless_lockout(self.backend, self.config.datacenter, command, request_id=request_id)
+        return await apply_unless_lockout(
+            self.backend, self.config.datacenter, self._lockout_turn, command, request_id=request_id
+        )
 
     async def query_leader(self, query: str, params: dict[str, Any]) -> Any:
         """Read the leader's state, as builtins."""
@@ -269,6 +273,7 @@ class ServerCore:
         """Stop using the previous content of ``acl_token_file``. Raises PkiError."""
         if self.tokens is not None and self.tokens.set_management_secret(secret):
             self.duties.first_token = self._first_token()
+            self.configured_tokens.has_changed.set()
 
     def _is_throwaway(self) -> bool:
         return is_local_cluster(self.config) or self.options.is_dev

@@ -1,20 +1,33 @@
-"""Rejects the revocation of a token that a server's configuration names.
+"""The management tokens in the servers' configurations, which may differ from the stored ones.
 
-That server accepts the secret whatever the state says, so the write would report a revocation that does not hold.
+A server accepts its own secret whatever the state says. So a write that revokes it is rejected, because it would
+report a revocation that does not hold. Only the first secret is stored, so that removing a later one from the file
+revokes it.
 """
 
 import asyncio
+import logging
+from collections.abc import Callable
 
 from node.backend.acl.tokens import TokenResolver
 from node.backend.protocol.operator_rpcs import HasConfiguredToken
 from node.errors import BadRequest, NodeError
 from node.server.backend.peers import PeerConnections, call_server
+from proxy.net.jobs import rounds
 from raftstate.model.rows.acl import MANAGEMENT_ID
 from raftstate.state import commands as c
 lazy from node.server.backend.backend import ServerBackend
 
+log = logging.getLogger("lictor.acl")
+
+RETRY_S = 1.0
 TIMEOUT_S = 1.0
 """A server that does not respond must not prevent a revocation."""
+NOT_STORED = (
+    "the secret in acl_token_file or acl.tokens.initial_management is not stored, because ACLs were bootstrapped "
+    "with another one. It works only on the servers that have it in their files, and only for that long. To store "
+    "it, run: lictor acl token create -policy-name global-management -secret SECRET"
+)
 
 
 class ConfiguredTokens:
@@ -24,6 +37,32 @@ class ConfiguredTokens:
         self._backend = backend
         self._peers = peers
         self._tokens = tokens
+        self.has_changed = asyncio.Event()
+        """Set when a reload has replaced this server's secret."""
+
+    async def warn_if_not_stored(self, is_secondary: Callable[[], bool]) -> None:
+        """Check this server's secret now, and after each change. A secondary's own is never stored."""
+        assert self._tokens is not None
+        replica = self._backend.replica
+        for _ in rounds():
+            self.has_changed.clear()
+            if secret_hash := self._tokens.configured_hash:
+                await replica.watches.until(lambda: replica.machine.store.acl_bootstrap.rows or is_secondary())
+                await self._catch_up()
+                is_stored = secret_hash in replica.machine.store.tokens.by_secret_hash
+                if not (is_stored or is_secondary()):
+                    log.warning("%s", NOT_STORED)
+            await self.has_changed.wait()
+
+    async def _catch_up(self) -> None:
+        """Wait until this server has the leader's tokens."""
+        while True:
+            try:
+                await self._backend.catch_up((await self._backend.query("acl.bootstrap")).applied_index)
+            except NodeError:
+                await asyncio.sleep(RETRY_S)
+            else:
+                return
 
     async def has(self, request: HasConfiguredToken) -> bool:
         """Handle ``acl.has_configured_token``."""

@@ -16,6 +16,7 @@ from node.backend.protocol.operator_rpcs import (
     WriteAcl,
     WriteBatch,
 )
+from node.jobs import ServerJob
 from node.server.acl_management.acl_writes import AclWrites
 from node.server.acl_management.batch_writes import BatchWrites
 from node.server.acl_management.pod_tokens import release_pods
@@ -41,6 +42,8 @@ def _add_acl_rpcs(core: ServerCore, tokens: TokenResolver) -> None:
     writes = AclWrites(core.apply_acl_write, tokens, secrets, core.node.data_dir, core.query_leader, logins.check)
     core.handlers.add(WriteAcl, writes.run)
     core.handlers.add(HasConfiguredToken, core.configured_tokens.has)
+    warn_if_not_stored = partial(core.configured_tokens.warn_if_not_stored, core.is_secondary)
+    core.lifecycle.add_job(ServerJob.CONFIGURED_TOKEN, warn_if_not_stored)
     core.handlers.add(OpenSecrets, writes.secrets)
     core.handlers.add(Login, logins.login)
     core.handlers.add(Logout, logins.logout)
