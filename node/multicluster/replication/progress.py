@@ -1,6 +1,7 @@
 """The progress of a secondary's replication, from which its status is derived."""
 
 import asyncio
+import math
 from datetime import timedelta
 
 import msgspec
@@ -10,6 +11,8 @@ from raftstate.model.values.times import format_time
 
 POLL_WAIT_S = 2.0
 """How long the primary holds a request while nothing changes."""
+OVERDUE_S = POLL_WAIT_S + 1.0
+"""The primary reports each change at once, so there is no lag until its response is overdue."""
 
 
 class Progress(msgspec.Struct):
@@ -19,6 +22,8 @@ class Progress(msgspec.Struct):
     """The primary's index that the objects correspond to. It is stored only when they change."""
     last_success: str = ""
     """When the primary had ``index``, by this server's clock. On a slow link, that is long before it arrived."""
+    succeeded_at: float = -math.inf
+    """When the last successful attempt ended, by the loop's clock."""
     last_error: str = ""
     error_message: str = ""
     is_failing: bool = False

@@ -69,6 +69,7 @@ class Replicator:
         self._synced_on: ClientConnection | None = None
         """The connection of the last success. The primary's indexes are trusted only on that one: between two
         connections, its disks may have been rolled back, so that the same index stands for other changes."""
+        self._has_succeeded = asyncio.Event()
         self._is_awaiting_promotion = False
         self._started_at = time.monotonic()
         self.progress = Progress()
@@ -87,6 +88,29 @@ class Replicator:
             self._replace = False
             self.progress.attempted.set()
             await asyncio.sleep(pause_s)
+
+    async def catch_up(self) -> None:
+        """Wait until `run` has stored the changes that the primary has now. Raises NodeError."""
+        page = await self._missing_changes()
+        target = page.index
+        while page.changes or page.digests:
+            await self._has_succeeded.wait()
+            if self.progress.index >= target:
+                return
+            page = await self._missing_changes()  # the primary's index also counts its other writes
+
+    async def _missing_changes(self) -> Page:
+        if self._synced_on is None:
+            raise Busy("replication has not started")
+        self._has_succeeded.clear()
+        request = self._request(self._local.state, self.progress.index)
+        return decode(await self._synced_on.call(CHANGES, encode(request), CALL_TIMEOUT_S), Page)
+
+    def _request(self, state: ReplicationState, since: int, wait_s: float = 0.0) -> ChangesRequest:
+        local = self._local
+        return ChangesRequest(
+            local.acl_enabled, local.token(), state.source_cluster, since, wait_s=wait_s, epoch=state.primary.epoch
+        )
 
     async def _attempt(self) -> None:
         local = self._local
@@ -124,6 +148,8 @@ class Replicator:
         progress.index = update.index
         self._synced_on = connection
         progress.last_success = read_at
+        progress.succeeded_at = asyncio.get_running_loop().time()
+        self._has_succeeded.set()
         progress.is_failing = False
         progress.conflicts = []
         if is_handover:
@@ -147,9 +173,7 @@ class Replicator:
             read_at = timestamp(max(0.0, time.monotonic() - sent_at - page.waited_s))
             return page
 
-        request = ChangesRequest(
-            local.acl_enabled, local.token(), state.source_cluster, since, wait_s=wait_s, epoch=state.primary.epoch
-        )
+        request = self._request(state, since, wait_s)
         own_digests = partial(diff.digests, local.store, self._sealing.unseal)
         return await fetch(get_page, request, self._decode_row, own_digests), read_at
 

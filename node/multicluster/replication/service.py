@@ -19,7 +19,7 @@ from node.jobs import ServerJob
 from node.multicluster.replication import messages
 from node.multicluster.replication.links import Links
 from node.multicluster.replication.local import LocalDatacenter
-from node.multicluster.replication.progress import POLL_WAIT_S, Progress
+from node.multicluster.replication.progress import OVERDUE_S, Progress
 from node.multicluster.replication.sealing import Sealing
 from node.tasks import Tasks, wait_for_event
 from proxy.net.jobs import rounds
@@ -30,6 +30,7 @@ from raftstate.state.replication import STATE
 from raftstate.state.replication_tables import DiscardedChanges, is_secondary
 from raftstate.state.store import Store
 lazy from node.multicluster.replication.forwarding import WriteForwarder
+lazy from node.multicluster.replication.new_tokens import NewTokens
 lazy from node.multicluster.replication.promotion import Promotions
 lazy from node.multicluster.replication.replicator import Replicator
 lazy from node.multicluster.replication.source import Source
@@ -40,8 +41,6 @@ CONFLICTS_LISTED_MAX = 100
 STATUS_TIMEOUT_S = 2.0
 START_TIMEOUT_S = 25.0
 RETRY_S = 1.0
-OVERDUE_S = POLL_WAIT_S + 1.0
-"""The primary reports each change at once, so there is no lag until its response is overdue."""
 
 
 class Replication:
@@ -68,6 +67,7 @@ class Replication:
         self._progress = Progress()
         self._earlier_success = ""
         """The last success before `_progress` was reset. The state records only the last change."""
+        self._new_tokens: NewTokens | None = None
         self._leader_tasks: list[asyncio.Task[None]] = []
         self._running_for: tuple[tuple[int, str], Store] | None = None
         """The primary's rank and the store that the leader's tasks were started for. A restore replaces the store."""
@@ -120,6 +120,10 @@ class Replication:
             return self._forwarder
         return None
 
+    async def wait_for_token(self, secret_hash: str) -> bool:
+        """See `NewTokens.wait_for`. Only the leader of a secondary waits."""
+        return self._new_tokens is not None and await self._new_tokens.wait_for(secret_hash)
+
     async def run(self) -> None:
         """Start and stop the leader's tasks as leadership and the primary change. Runs until cancelled."""
         local = self.local
@@ -151,6 +155,7 @@ class Replication:
             task.cancel()
         self._earlier_success = self._progress.last_success or self._earlier_success
         self._progress = Progress()
+        self._new_tokens = None
         self._leader_tasks = []
         if self._running_for is None:
             return
@@ -161,6 +166,8 @@ class Replication:
             replicator = self._new_replicator(replace)
             self._progress = replicator.progress
             self._leader_tasks.append(self._tasks.start_job(ServerJob.REPLICATION, replicator.run))
+            self._new_tokens = NewTokens(self.local, replicator.progress, replicator.catch_up)
+            self._leader_tasks.append(self._tasks.start_job(ServerJob.NEW_TOKENS, self._new_tokens.run))
         elif is_secondary(self.local.store):
             self._leader_tasks.append(self._tasks.spawn(self._detach()))
 

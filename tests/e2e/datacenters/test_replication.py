@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from node.backend.acl.tokens import hash_secret
 from node.backend.protocol.operator_rpcs import JoinWan, RemoveDatacenter
 from node.errors import TimedOut
-from node.multicluster.replication import source
+from node.multicluster.replication import replicator, source
 from raftstate.model.rows.acl import Token
 from raftstate.state import commands as c
 from tests.support.datacenters.replication import (
@@ -57,6 +57,25 @@ async def test_a_global_token_works_and_stops_working_within_a_second(fed: Feder
     assert token["SecretID"].encode() not in sealed[1]
     await fed["dc1"].request("DELETE", path)
     assert await responds(fed["dc2"], "/v1/catalog/nodes", 403, **as_token) < 1
+
+
+@pytest.mark.parametrize("node", ["server-1", "server-2", "client-1"])
+async def test_a_new_global_token_works_at_its_first_use(
+    fed: Federation, monkeypatch: pytest.MonkeyPatch, node: str
+) -> None:
+    store = replicator.Replicator._store
+
+    async def store_late(*arguments: Any) -> None:
+        await asyncio.sleep(0.2)
+        await store(*arguments)
+
+    monkeypatch.setattr(replicator.Replicator, "_store", store_late)
+    for method, path in (("GET", "/v1/acl/token/self"), ("PUT", "/v1/kv/job"), ("GET", "/v1/kv/job?stale")):
+        token = await fed["dc1"].put("/v1/acl/token", {"Policies": [{"Name": "global-management"}]})
+        response = await fed["dc2"].request(method, path, token=token["SecretID"], node=node)
+        assert response.status == 200
+        await fed["dc1"].request("DELETE", f"/v1/acl/token/{token['AccessorID']}")
+    assert (await fed["dc2"].request("GET", "/v1/acl/token/self", token="invalid", node=node)).status == 403
 
 
 @pytest.mark.parametrize("kind", ["policy", "role", "token"])
