@@ -187,7 +187,7 @@ async def _may_acknowledge(ctx: Context) -> bool:
 
 
 async def _body_for_consul(ctx: Context, request: web.Request) -> bytes:
-    body = await read_body(request, ctx.options.body_bytes_max)
+    body = await read_body(request, ctx.options.large_body_bytes_max)
     if request.path.startswith(("/v1/connect/intentions", "/v1/config")):
         bodies.require_common_intention(body)
     if request.path != "/v1/session/create":

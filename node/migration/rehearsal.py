@@ -8,6 +8,7 @@ from node.api.client.client import ApiClient
 from node.api.client.errors import Rejected
 from node.backend.interface import Backend
 from node.backend.protocol.migration_rpcs import MigrationStatus
+from node.config.settings import Limits
 from node.errors import NodeError
 from node.migration.clusters import Lictor
 from node.migration.mirror.catalog import CatalogMirror, ConsulCatalog
@@ -21,7 +22,6 @@ from raftstate.state import commands as c
 
 _ATTEMPT = "rehearsal"
 _NAME_CHARS_MAX = 80
-_SIZE_LIMIT = "limits.command_bytes_max"
 
 
 def rehearse(consul: ApiClient, catalog: ConsulCatalog, lictor: Lictor, acl_policy: str) -> list[str]:
@@ -43,12 +43,16 @@ def rehearse(consul: ApiClient, catalog: ConsulCatalog, lictor: Lictor, acl_poli
 
 
 def _cluster_like(api: ApiClient, status: MigrationStatus) -> ScratchCluster:
-    cluster = ScratchCluster(api.own_datacenter, acl_enabled=bool(status.acl_default_policy))
-    settings = api.agent.settings().find(absent=(403,))
-    for setting in settings or ():
-        if setting["Name"] == _SIZE_LIMIT:
-            cluster = replace(cluster, command_bytes_max=int(setting["Value"]))
-    return cluster
+    command_bytes_max = size_limit(api, "command_bytes_max")
+    return ScratchCluster(api.own_datacenter, bool(status.acl_default_policy), command_bytes_max)
+
+
+def size_limit(api: ApiClient, name: str) -> int:
+    """Return a size in a Lictor agent's ``[limits]``; its default if the token may not read the settings."""
+    for setting in api.agent.settings().find(absent=(403,)) or ():
+        if setting["Name"] == f"limits.{name}":
+            return int(setting["Value"])
+    return int(getattr(Limits(), name))
 
 
 def _copy_catalog(catalog: ConsulCatalog, copy: Lictor) -> Iterator[str]:

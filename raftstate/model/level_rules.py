@@ -87,6 +87,9 @@ class Rules(NamedTuple):
     lower_case_takes_address: Annotated[bool, Since(11)]
     """A virtual address belongs to ``db`` while that has a sidecar, even if ``DB`` was registered first."""
 
+    allows_large_values: Annotated[bool, Since(12)]
+    """A key's value may exceed 512 KiB. Limits are settings, so they apply only before a write enters the log."""
+
 
 @cache
 def rules_at(level: int) -> Rules:

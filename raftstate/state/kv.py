@@ -5,7 +5,7 @@ from itertools import islice
 
 import msgspec
 
-from raftstate.model.rows.kv import KVEntry
+from raftstate.model.rows.kv import VALUE_BYTES_DEFAULT, KVEntry
 from raftstate.state.commands import KVCas, KVDelete, KVDeleteTree, KVLock, KVSet, KVUnlock
 from raftstate.state.levels import rules_of
 from raftstate.state.lock_delays import admits_lock
@@ -19,8 +19,6 @@ from raftstate.state.store import Store
 
 KEY_MAX = 2048
 """Maximum length of a key, in characters."""
-VALUE_MAX = 512 * 1024
-"""Maximum bytes of a value, as in Consul."""
 SMALL_TREE_KEYS_MAX = 64
 """A tree is deleted key by key if the whole command changes at most this many."""
 
@@ -158,8 +156,8 @@ def _write(
         raise Refused(INVALID, "Missing key name")
     if len(key) > KEY_MAX:
         raise Refused(TOO_LARGE, f"the key is longer than {KEY_MAX} characters: {key[:40]!r}…")
-    if len(value) > VALUE_MAX:
-        raise Refused(TOO_LARGE, f"Value for key {key!r} is too large ({len(value)} > {VALUE_MAX} bytes)")
+    if len(value) > VALUE_BYTES_DEFAULT and not rules_of(step.store).allows_large_values:
+        raise Refused(TOO_LARGE, f"Value for key {key!r} is too large ({len(value)} > {VALUE_BYTES_DEFAULT} bytes)")
     if not 0 <= flags < 1 << 64:
         raise Refused(INVALID, f"flags must be an unsigned 64-bit number, not {flags}")
     index, store = step.index, step.store

@@ -14,6 +14,7 @@ from node.api.client.client import ApiClient
 from node.api.client.idle_connections import IdleConnections
 from node.api.desired_state.plan import DELETE
 from node.backend.protocol.migration_rpcs import MigrationStatus
+from node.config.settings import VALUE_BYTES_MAX
 from node.migration.clusters import Consul, Lictor
 from node.migration.connection_limit import limit_warnings
 from node.migration.consul_files import as_registered, service_definition
@@ -26,10 +27,9 @@ from node.migration.importing.rows import RowKey, node_row
 from node.migration.mirror.catalog import ConsulCatalog
 from node.migration.mirror.nodes import Origin, shared_servers
 from node.migration.mirror.trust import read_roots
-from node.migration.rehearsal import rehearse
+from node.migration.rehearsal import rehearse, size_limit
 from raftstate.model.rows.acl import MANAGEMENT_ID
 from raftstate.model.rows.catalog import ALL_GATEWAYS, GATEWAYS, SERF_HEALTH
-from raftstate.state.kv import VALUE_MAX
 lazy from node.api.client.results import ProxyRow
 
 VERSION_MIN = (1, 7)
@@ -78,8 +78,7 @@ def _check(servers: Consul, lictor: Lictor, *, after_start: bool) -> Findings:
     if has_mesh(consul):
         findings.blockers += _mesh_blockers(consul, config, lictor.api, status)
         findings.differences.append("Lictor's sidecars require TLS 1.3 once the migration is finished")
-    if config.get("KVMaxValueSize", 0) > VALUE_MAX:
-        findings.blockers.append(f"Lictor limits values to {VALUE_MAX} bytes: remove limits.kv_max_value_size")
+    findings.blockers += _value_limit_blockers(config, lictor.api)
     findings.differences += limit_warnings(servers.servers)
     catalog = ConsulCatalog(consul)
     findings.blockers += rehearse(consul, catalog, lictor, acl_policy(config))
@@ -97,6 +96,16 @@ def _check(servers: Consul, lictor: Lictor, *, after_start: bool) -> Findings:
             "that has moved: name all of them"
         )
     return findings
+
+
+def _value_limit_blockers(config: ConsulConfig, lictor: ApiClient) -> list[str]:
+    in_consul = config.get("KVMaxValueSize", 0)
+    in_lictor = size_limit(lictor, "kv_value_bytes_max")
+    if in_consul <= in_lictor:
+        return []
+    if in_consul > VALUE_BYTES_MAX:
+        return [f"Lictor limits values to {VALUE_BYTES_MAX} bytes at most: lower limits.kv_max_value_size in Consul"]
+    return [f"Lictor limits values to {in_lictor} bytes: set its limits.kv_max_value_size to {in_consul}"]
 
 
 def _server_blockers(servers: Consul, datacenter: str) -> Iterator[str]:

@@ -22,7 +22,16 @@ from node.config.consul.limits import read_limits
 from node.config.consul.parsed_config import GRPC_VERIFY_KEY, ParsedConfig, classify_keys
 from node.config.consul.tls_versions import read_tls_versions
 from node.config.node_name import default_node_name
-from node.config.settings import ANY_ADDRESS, COMMAND_BYTES_MAX, SERVER, is_loopback, name_problem
+from node.config.settings import (
+    ANY_ADDRESS,
+    COMMAND_BYTES_MAX,
+    COMMAND_OVERHEAD_BYTES,
+    SERVER,
+    VALUE_BYTES_MAX,
+    Limits,
+    is_loopback,
+    name_problem,
+)
 from node.config.trusted_network import ADVICE
 from node.errors import ConfigErrors
 from raftstate.model.rows.autopilot import SERVERS_MAX, THRESHOLD_S_MAX, TRAILING_LOGS_MAX
@@ -35,7 +44,6 @@ LOG_LEVELS = {
     "error": "error", "off": "error",
 }  # fmt: skip
 TOKEN_CHARS_MIN = 32
-COMMAND_OVERHEAD_BYTES = 64 * 1024
 """Space reserved for a Raft command's overhead, on top of the largest value."""
 _UNBOUNDED = ("limits.http_max_conns_per_client", "limits.rpc_handshake_timeout")
 """Keys for which 0 or -1 means no limit."""
@@ -603,15 +611,32 @@ class _Translation:
         return token
 
     def _size_limits(self) -> None:
-        for key in ("limits.kv_max_value_size", "limits.txn_max_req_len"):
-            if self._parsed.integer(key):
-                largest = max(self._parsed.integer(key) + COMMAND_OVERHEAD_BYTES,
-                              self._tables["limits"].get("command_bytes_max", 0))  # fmt: skip
-                if largest > COMMAND_BYTES_MAX:
-                    self._warnings.append(
-                        f"{key} is out of range, so writes are limited to {COMMAND_BYTES_MAX >> 20} MiB"
-                    )
-                self._set("limits.command_bytes_max", key, min(largest, COMMAND_BYTES_MAX))
+        """As in Consul, a transaction may be as large as a value. A lowered limit does not apply to other writes."""
+        value_key = "limits.kv_max_value_size"
+        txn_key = "limits.txn_max_req_len"
+        defaults = Limits()
+        value_bytes = self._size_limit(value_key)
+        txn_bytes = self._size_limit(txn_key)
+        if value_bytes:
+            self._set("limits.kv_value_bytes_max", value_key, value_bytes)
+        txn_bytes_min = value_bytes or defaults.kv_value_bytes_max
+        if 0 < txn_bytes < txn_bytes_min:
+            self._warnings.append(f"{txn_key} is below {value_key}, so {txn_bytes_min} is used, as in Consul")
+        key = txn_key if txn_bytes > value_bytes else value_key
+        if txn_bytes or value_bytes > defaults.txn_bytes_max:
+            self._set("limits.txn_bytes_max", key, max(txn_bytes, txn_bytes_min))
+        command_bytes = max(value_bytes, txn_bytes) + COMMAND_OVERHEAD_BYTES
+        if command_bytes > defaults.command_bytes_max:
+            self._set("limits.command_bytes_max", key, command_bytes)
+
+    def _size_limit(self, key: str) -> int:
+        """Return the nearest limit that Lictor allows; 0 for the default."""
+        size = self._parsed.integer(key)
+        if size > VALUE_BYTES_MAX:
+            self._warnings.append(f"{key} is out of range, so writes are limited to {COMMAND_BYTES_MAX >> 20} MiB")
+        elif size <= 0 and key in self._parsed.values:
+            self._warnings.append(f"{key} is out of range, so the default is used")
+        return min(max(size, 0), VALUE_BYTES_MAX)
 
     def _log_level(self) -> str:
         level = self._parsed.text("log_level", "info").lower()

@@ -30,6 +30,7 @@ from raftstate.errors import RaftError
 from raftstate.replica.replica import Replica
 
 BACKOFF = Backoff(0.01, 0.15)
+_RAISE_LIMIT = "raise limits.command_bytes_max on all servers (in Consul's format, limits.kv_max_value_size)"
 BUSY_ATTEMPTS_MAX = 4
 DOWN_AFTER_S = 3.0
 """A server that has been unreachable for this long counts as down."""
@@ -195,7 +196,7 @@ def translate(error: raft.RaftError) -> node.NodeError:
         case raft.TooBusy():
             return node.Busy(str(error))
         case raft.CommandTooLarge():
-            return node.Refused(str(error), reason="too-large", http_status=413)
+            return node.Refused(f"{error}, or {_RAISE_LIMIT}", reason="too-large", http_status=413)
         case raft.Stopped():
             return node.Stopped(str(error))
         case raft.MembershipRefused():

@@ -19,6 +19,9 @@ HISTORY_PURGE_KEY = INTERNAL_PREFIX + "history-purge"
 AUDIT_LOG_KEY = INTERNAL_PREFIX + "audit-log-key"
 """Has the random key of the audit log's hashes. It exists once a leader has had the audit log on."""
 
+VALUE_BYTES_DEFAULT = 512 * 1024
+"""The default limit of a value, as in Consul. Up to level 11, the state machine has this limit too."""
+
 
 def group_keys(keys: Sequence[str], prefix: str, separator: str) -> list[str]:
     """Return the distinct keys, each truncated after the first separator that follows the prefix."""

@@ -104,7 +104,7 @@ async def secrets(ctx: Context, request: web.Request) -> web.StreamResponse:
 @routes.add("PUT", "/v1/batch/warnings", access=FILTER, body=tuple[ChangeBody, ...], response=list[str])
 async def warnings(ctx: Context, request: web.Request) -> web.StreamResponse:
     """List a batch's dangling references and the rules in it that can never match. Nothing is written."""
-    body = await body_as(ctx, request, tuple[ChangeBody, ...], check_length=_require_few)
+    body = await _changes_in(ctx, request)
     builder = _ChangeBuilder(ctx, request)
     input_warnings: list[str] = []
     with WarningsTo(input_warnings.append):
@@ -114,9 +114,14 @@ async def warnings(ctx: Context, request: web.Request) -> web.StreamResponse:
     return json_response([without_private_keys(text) for text in dict.fromkeys((*input_warnings, *entry_warnings))])
 
 
+async def _changes_in(ctx: Context, request: web.Request) -> tuple[ChangeBody, ...]:
+    bytes_max = ctx.options.large_body_bytes_max
+    return await body_as(ctx, request, tuple[ChangeBody, ...], check_length=_require_few, bytes_max=bytes_max)
+
+
 async def _authorized_batch(ctx: Context, request: web.Request) -> c.Batch:
     """Return the request's changes. Raises HttpError, or Refused if the token lacks permission."""
-    body = await body_as(ctx, request, tuple[ChangeBody, ...], check_length=_require_few)
+    body = await _changes_in(ctx, request)
     builder = _ChangeBuilder(ctx, request)
     if any(item.role for item in body):
         builder.policies = await policy_names(ctx)

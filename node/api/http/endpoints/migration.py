@@ -58,7 +58,7 @@ async def write(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 
 async def _relay(ctx: Context, request: web.Request, kind: type[OperatorRpc[Any]]) -> web.StreamResponse:
-    body = await read_body(request, ctx.options.body_bytes_max)
+    body = await read_body(request, ctx.options.large_body_bytes_max)
     try:
         rpc = msgspec.msgpack.decode(body, type=kind)
     except (ValueError, RecursionError) as error:

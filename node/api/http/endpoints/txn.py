@@ -155,7 +155,9 @@ class Operation(Wire, frozen=True):
 @routes.add("PUT", "/v1/txn", body=tuple[Operation, ...], response=TxnResponse, statuses=(200, 409))
 async def txn(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Apply operations atomically. Returns 200, or 409 with the errors of the failed operations."""
-    body = await body_as(ctx, request, tuple[Operation, ...], check_length=_require_few)
+    body = await body_as(
+        ctx, request, tuple[Operation, ...], check_length=_require_few, bytes_max=ctx.options.txn_bytes_max
+    )
     ops = tuple(_command(number, operation, ctx) for number, operation in enumerate(body))
     command = commands.Txn(ops)
     outcome: dict[str, Any]

@@ -46,7 +46,7 @@ async def forward(ctx: Context, fallback: ConsulFallback, request: web.Request, 
     _require_forwardable(request, datacenter)
     body = request.get(REQUEST_BODY)  # already read if the datacenter was named in the body
     if body is None:
-        body = await read_body(request, ctx.options.body_bytes_max)
+        body = await read_body(request, ctx.options.large_body_bytes_max)
     if request.path in _DATACENTER_IN_BODY:
         body = _with_datacenter(body, datacenter)
     elif request.path == "/v1/txn":

@@ -51,7 +51,7 @@ class Agent:
     async def send(self, method: str, path: str) -> asyncio.Task[web.Response | None]:
         """Start a request, and return halfway through Consul's time."""
         agent = SimpleNamespace(views=Views(self._backend))
-        options = SimpleNamespace(body_bytes_max=100)
+        options = SimpleNamespace(large_body_bytes_max=100)
         ctx = SimpleNamespace(agent=agent, unfiltered=self._backend, access=object(), options=options)
         task = asyncio.create_task(self._forwarder.serve(ctx, make_mocked_request(method, path), Handling.FORWARD))
         await asyncio.sleep(CONSUL_S / 2)

@@ -4,11 +4,12 @@ import msgspec
 import pytest
 
 from raftstate.model.rows.catalog import Check, Node, ServiceInstance
-from raftstate.model.rows.kv import ServiceCheck, Session
+from raftstate.model.rows.kv import VALUE_BYTES_DEFAULT, ServiceCheck, Session
 from raftstate.model.wire import to_json
 from raftstate.state import commands as c
 from raftstate.state import kv_tables, levels
-from raftstate.state.kv import KEY_MAX, VALUE_MAX
+from raftstate.state.kv import KEY_MAX
+from raftstate.state.levels import required_level
 from tests.support.state.log import Log, at_level
 
 
@@ -113,11 +114,30 @@ def test_many_keys_stay_ordered_through_inserts_and_deletes() -> None:
     assert log.ask("kv.keys", prefix="012").value == [key for key in left if key.startswith("012")]
 
 
+def test_a_large_value_needs_level_12() -> None:
+    large = bytes(VALUE_BYTES_DEFAULT + 1)
+    assert Log(11).do(c.KVSet("k", large[1:]))
+    assert Log(11).refused(c.KVSet("k", large)) == (
+        "too-large",
+        "Value for key 'k' is too large (524289 > 524288 bytes)",
+    )
+    assert Log(12).do(c.KVSet("k", large))
+    assert required_level(c.KVSet("k", large[1:])).level == 0
+    for command in (
+        c.KVSet("k", large),
+        c.KVCas("k", large, 0),
+        c.KVLock("k", large, "s1"),
+        c.KVUnlock("k", large, "s1"),
+        c.Txn((c.TxnKV("set", "k", large),)),
+        c.Batch((c.BatchChange(c.KVSet("k", large)),)),
+    ):
+        assert required_level(command).level == 12
+
+
 def test_bounds() -> None:
     log = Log()
     assert log.refused(c.KVSet("", b"")) == ("invalid", "Missing key name")
     assert log.refused(c.KVSet("k" * (KEY_MAX + 1)))[0] == "too-large"
-    assert log.refused(c.KVSet("k", b"x" * (VALUE_MAX + 1)))[0] == "too-large"
     assert log.refused(c.KVSet("k", b"", -1))[0] == "invalid"
 
 

@@ -9,7 +9,7 @@ from raftstate.model.rows.catalog import Check
 from raftstate.model.rows.kv import Session
 from raftstate.state import commands as c
 from raftstate.state import kv_tables
-from raftstate.state.kv import KEY_MAX, SMALL_TREE_KEYS_MAX, VALUE_MAX
+from raftstate.state.kv import KEY_MAX, SMALL_TREE_KEYS_MAX
 from raftstate.state.sessions import CHECKS_MAX, LOCK_DELAY_NS_MAX
 from tests.support.state.log import Log, at_level
 
@@ -40,7 +40,6 @@ def lose_lock(log: Log, key: str, delay_ns: int) -> None:
         (create(lock_delay=LOCK_DELAY_NS_MAX), create(lock_delay=LOCK_DELAY_NS_MAX + 1)),
         (create(node_checks=CHECK_IDS[:-1]), create(node_checks=CHECK_IDS)),
         (c.KVSet("k" * KEY_MAX), c.KVSet("k" * (KEY_MAX + 1))),
-        (c.KVSet("k", bytes(VALUE_MAX)), c.KVSet("k", bytes(VALUE_MAX + 1))),
         (c.KVSet("k", flags=0), c.KVSet("k", flags=-1)),
         (c.KVUnlock("k", b"", "s1"), c.KVUnlock("k", b"", "")),
     ],
