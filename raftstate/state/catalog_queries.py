@@ -313,9 +313,10 @@ def health_state(store: Store, state: str = "any") -> ReadResult:
     watch = ("checks",) if state == "any" else ("check-state", state)
     if len(checks) <= SORTED_CHECKS_MAX:
         return store.result(list(sorted_checks(checks)), watch)
-    blocks = store.checks.order.between()
-    scan = Scan(lambda: ([row for row in block.rows if state in ("any", row.status)] for block in blocks))
-    return store.result(scan, watch)
+    runs = [block.rows for block in store.checks.order.between()]
+    if state == "any":
+        return store.result(Scan(lambda: runs, runs), watch)
+    return store.result(Scan(lambda: ([row for row in run if row.status == state] for run in runs)), watch)
 
 
 def _keys(key_prefixes: tuple[str, ...], names: tuple[str, ...]) -> list[WatchKey]:

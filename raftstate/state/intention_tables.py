@@ -53,6 +53,8 @@ class Intentions(Table[IntentionKey, Intention]):
         """Intentions by (source name, destination name), ignoring the two service fields."""
         self.needing_http: dict[str, dict[IntentionKey, Intention]] = {}
         """The intentions with permissions or a JWT, by their destination service in lower case."""
+        self.listing: tuple[Intention, ...] | None = None
+        """The cached result of ``intentions.list``, until a row changes."""
 
     @override
     def digest_input(self, key: IntentionKey, row: Intention) -> Any:
@@ -70,6 +72,7 @@ class Intentions(Table[IntentionKey, Intention]):
     @override
     def reindex(self, key: IntentionKey, old: Intention | None, new: Intention | None) -> None:
         super().reindex(key, old, new)
+        self.listing = None
         if old is not None:
             self.by_id.pop(old.id, None)
         if new is not None:

@@ -366,7 +366,10 @@ def in_order(rows: Iterable[Intention]) -> list[Intention]:
 
 def list_all(store: Store) -> ReadResult:
     """All intentions, highest precedence first."""
-    return store.result(in_order(store.intentions.rows.values()), ("intentions",))
+    table = store.intentions
+    if table.listing is None:  # sorting thousands takes milliseconds, and few writes affect them
+        table.listing = tuple(in_order(table.rows.values()))
+    return store.result(list(table.listing), ("intentions",))
 
 
 def get(store: Store, id: str) -> ReadResult:

@@ -19,7 +19,8 @@ Blocks = list[Block[str, KVEntry]]
 def list_prefix(store: Store, prefix: str = "") -> ReadResult:
     """Entries whose key begins with ``prefix``, in key order."""
     blocks = _visible_blocks(store, prefix)
-    scan = Scan(lambda: (block.rows for block in blocks))
+    runs = [block.rows for block in blocks]
+    scan = Scan(lambda: runs, runs)
     is_small = _row_count(blocks) <= SMALL_ROWS_MAX and _value_bytes(blocks) <= SMALL_VALUE_BYTES_MAX
     return _result(store, prefix, blocks, list(scan) if is_small else scan)
 
@@ -27,7 +28,7 @@ def list_prefix(store: Store, prefix: str = "") -> ReadResult:
 def keys(store: Store, prefix: str = "", separator: str = "") -> ReadResult:
     """The distinct keys that begin with ``prefix``, each truncated after the next separator."""
     blocks = _visible_blocks(store, prefix)
-    scan = Scan(partial(_names, blocks, prefix, separator))
+    scan = Scan(partial(_names, blocks, prefix, separator), None if separator else [block.keys for block in blocks])
     return _result(store, prefix, blocks, list(scan) if _row_count(blocks) <= SMALL_ROWS_MAX else scan)
 
 

@@ -15,11 +15,16 @@ SMALL_ROWS_MAX = 128
 class Scan:
     """A long list whose rows are produced later, from data that no command changes. It can be read repeatedly."""
 
-    __slots__ = ("batches",)
+    __slots__ = ("batches", "inputs")
 
-    def __init__(self, batches: Callable[[], Iterable[Sequence[Any]]]) -> None:
+    def __init__(self, batches: Callable[[], Iterable[Sequence[Any]]], inputs: Sequence[Any] | None = None) -> None:
         """``batches`` yields the rows in batches, each of which takes about a millisecond at most."""
         self.batches = batches
+        self.inputs = inputs
+        """All the data that it reads, if that is quick to compare. A query's scans of equal data have equal rows.
+
+        The result keeps them in memory, so they must not be larger than it.
+        """
 
     def __iter__(self) -> Iterator[Any]:
         return chain.from_iterable(self.batches())

@@ -78,6 +78,8 @@ class PagedRows(list[Any]):
         self.size = 0
         self.identity = object()
         """Refers to this version without keeping its rows in memory."""
+        self.inputs: Sequence[Any] | None = None
+        """Those of the `Scan` that it was read from."""
 
     def __del__(self) -> None:
         if len(self.pages) > PAGES_PER_STEP:
@@ -107,6 +109,9 @@ async def join_pages(pages: list[Page], previous: PagedRows | None = None) -> Pa
 
 async def paginate(rows: list[Any] | Scan, previous: PagedRows | None = None) -> PagedRows:
     """Cut rows into pages. The pages of the ``previous`` version are reused where their rows are unchanged."""
+    inputs = rows.inputs if isinstance(rows, Scan) else None
+    if previous is not None and inputs is not None and await _are_equal(inputs, previous.inputs):
+        return previous
     known: dict[int, Page] = {}
     old_pages = previous.pages if previous else []
     async for batch in batches(old_pages):
@@ -130,7 +135,21 @@ async def paginate(rows: list[Any] | Scan, previous: PagedRows | None = None) ->
         await cut(PAGE_ROWS_MAX)
         await pause()
     await cut(0)
-    return await join_pages(pages, previous)
+    joined = await join_pages(pages, previous)
+    joined.inputs = inputs
+    return joined
+
+
+async def _are_equal(inputs: Sequence[Any], others: Sequence[Any] | None) -> bool:
+    """Most items are the same objects, unless a restore has replaced them all."""
+    if others is None or len(inputs) != len(others):
+        return False
+    for item, other in zip(inputs, others, strict=True):
+        if item is not other:
+            if item != other:
+                return False
+            await pause()
+    return True
 
 
 def _is_unchanged(page: Page, rows: list[Any], start: int, *, was_last: bool) -> bool:

@@ -9,6 +9,7 @@ from node.backend.fairness.pages import PagedRows, paginate
 from node.backend.state_reads import large_results
 from node.backend.state_reads.large_results import LargeResults, Version
 from raftstate.model.rows.catalog import Check, Node, ServiceInstance
+from raftstate.model.rows.intention import Intention
 from raftstate.model.rows.kv import group_keys
 from raftstate.state import catalog_queries, ordered_rows
 from raftstate.state import commands as c
@@ -71,6 +72,39 @@ async def test_a_scan_of_the_catalog_is_unaffected_by_later_writes(
     await backend.apply(c.DeregisterNode("n1"))
     assert (type(scan), len(before)) == (Scan, 200)
     assert list(scan) == before
+    await backend.close()
+
+
+@pytest.mark.parametrize("query", ["kv.list", "kv.keys", "health.state", "intentions.list"])
+async def test_a_list_follows_its_rows_and_survives_other_writes(monkeypatch: pytest.MonkeyPatch, query: str) -> None:
+    monkeypatch.setattr(catalog_queries, "SORTED_CHECKS_MAX", 10)
+    monkeypatch.setattr(ordered_rows, "BLOCK_ROWS_MAX", 16)
+    backend = LocalBackend()
+    params = {"prefix": "app/"} if query.startswith("kv.") else {}
+
+    async def write(name: str, text: str) -> None:
+        command: c.Command = c.KVSet(f"app/{name}", text.encode())
+        if query == "health.state":
+            check = Check(node="n1", check_id=name, name=name, output=text)
+            command = c.CatalogRegister(Node("n1", "10.0.0.1"), None, (check,))
+        elif query == "intentions.list":
+            row = Intention(id=name, source_name=name, destination_name="db", action="allow", description=text)
+            command = c.UpsertIntention(row)
+        (await backend.apply(command)).unwrap()
+
+    async def read() -> PagedRows:
+        return (await backend.reads.large_result(query, params, backend.machine.store.index)).rows
+
+    for number in range(140):
+        await write(f"n{number:03}", "old")
+    for count, name in ((140, "n070"), (141, "n070a"), (142, "a"), (143, "z")):
+        before = await read()
+        await backend.apply(c.KVSet("other", name.encode()))
+        assert await read() is before
+        await write(name, "new")
+        after = await read()
+        assert (len(after), after) == (count, backend.reads.query(query, params).value)
+        assert after != before or (query, name) == ("kv.keys", "n070")
     await backend.close()
 
 
