@@ -7,7 +7,6 @@ secret's owner is the associated data: see `raftstate.state.sealed`, where every
 
 import logging
 from collections.abc import Mapping
-from contextlib import suppress
 
 lazy from cryptography.exceptions import InvalidTag
 lazy from cryptography.hazmat.primitives.ciphers.aead import AESSIV
@@ -53,6 +52,8 @@ class TokenSecrets:
         if data[:1] != VERSION:
             raise ValueError("unknown format")
         for key in self._ring.keys.values():
-            with suppress(InvalidTag):
+            try:
                 return self._cipher(key).decrypt(data[1:], [name.encode()]).decode()
+            except InvalidTag:
+                continue
         raise ValueError("it was encrypted with another key or for another name")

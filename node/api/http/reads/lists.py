@@ -40,8 +40,13 @@ async def list_response(
     headers: dict[str, str],
     variant: Hashable = None,
     matches: RowFilter | None = None,
+    *,
+    is_uniform: bool = False,
 ) -> web.StreamResponse:
-    """Return the response for a list. Responses with the same ``variant`` shape rows alike, and share that work."""
+    """Return the response for a list. Responses with the same ``variant`` shape rows alike, and share that work.
+
+    A stream renders its first pages again. ``is_uniform``: the first page is enough to tell whether one is needed.
+    """
     if not isinstance(rows, PagedRows):
         if len(rows) <= BATCH_ROWS:
             return json_response(await matching(shape(rows), matches), headers=headers)
@@ -49,11 +54,12 @@ async def list_response(
     response = StreamedList(pages_of(rows), shape, headers, variant, matches)
     parts = []
     size = 0
-    for page in response.pages:
+    for number, page in enumerate(response.pages, 1):
         if part := await response.items_of(page):
             parts.append(part)
             size += len(part)
-        if size > BUFFERED_BYTES_MAX:
+        expected_size = size * len(response.pages) // number if is_uniform else size
+        if expected_size > BUFFERED_BYTES_MAX:
             return response
         await pause()
     return json_response(b"[%b]" % b",".join(parts), headers=headers)

@@ -172,7 +172,9 @@ def _hash(*parts: Any) -> str:
 
 
 def _identities(row: Token | Role) -> dict[str, Any]:
-    """Return the response fields for a row's identities and templated policies."""
+    """Return the response fields for a row's identities and templated policies. Most rows need none."""
+    if not (row.service_identities or row.node_identities or row.templated_policies):
+        return {}
     return {
         "service_identities": tuple(
             from_fields_of(ServiceIdentityRow, identity) for identity in row.service_identities
@@ -188,7 +190,7 @@ def _to_builtins(fields: dict[str, Any]) -> dict[str, Any]:
 
 def _links(ids: tuple[str, ...], names: Mapping[str, str]) -> tuple[LinkRow, ...]:
     """Return links, omitting those to deleted rows."""
-    return tuple(LinkRow(id=item, name=names[item]) for item in ids if item in names)
+    return tuple([LinkRow(id=item, name=names[item]) for item in ids if item in names]) if ids else ()
 
 
 def policy_row(row: Policy, *, listed: bool = False) -> PolicyRow:
@@ -204,16 +206,27 @@ def role_row(row: Role, policies: Mapping[str, str]) -> RoleRow:
     return from_fields_of(RoleRow, row, policies=_links(row.policies, policies), hash=digest, **identities)
 
 
-def token_row(row: Token, policies: Mapping[str, str], roles: Mapping[str, str], secret: str = "") -> TokenRow:
-    """Return the response for a token. ``policies`` and ``roles`` map IDs to names."""
-    identities = _identities(row)
-    return from_fields_of(
-        TokenRow,
-        row,
+def token_hash(row: Token) -> str:
+    """Return the digest in a token's response."""
+    return _hash(row.description, row.policies, row.roles, _to_builtins(_identities(row)), row.local)
+
+
+def token_row(
+    row: Token, policies: Mapping[str, str], roles: Mapping[str, str], secret: str = "", digest: str = ""
+) -> TokenRow:
+    """Return the response for a token. ``policies`` and ``roles`` map IDs to names. ``digest``: its `token_hash`."""
+    return TokenRow(  # `from_fields_of` would double the time for a list of all tokens
+        accessor_id=row.accessor_id,
+        description=row.description,
+        local=row.local,
+        auth_method=row.auth_method,
+        expiration_time=row.expiration_time,
+        create_index=row.create_index,
+        modify_index=row.modify_index,
         secret_id=secret or ("anonymous" if row.accessor_id == ANONYMOUS_ID else HIDDEN),
         policies=_links(row.policies, policies),
         roles=_links(row.roles, roles),
         create_time=row.create_time or "0001-01-01T00:00:00Z",
-        hash=_hash(row.description, row.policies, row.roles, _to_builtins(identities), row.local),
-        **identities,
+        hash=digest or token_hash(row),
+        **_identities(row),
     )

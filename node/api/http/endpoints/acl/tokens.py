@@ -3,7 +3,7 @@
 import datetime
 import socket
 import uuid
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Never
 
 import msgspec
@@ -28,11 +28,13 @@ from node.api.http.endpoints.acl.shapes import (
     role_row,
     service_identities,
     templated_policies_from,
+    token_hash,
     token_row,
 )
 from node.api.http.endpoints.sidecar_startup import is_local_client
 from node.api.http.reads.lists import list_response
 from node.api.http.reads.reading import query_response, read
+from node.api.http.reads.view_rows import typed_rows
 from node.api.http.requests.context import ACL_READ, ACL_WRITE, OPEN, OPEN_UNFILTERED, Context, Routes
 from node.api.http.requests.errors import BadRequest, HttpError, NotFound, NotSupported
 from node.api.http.requests.permit import request_token
@@ -41,7 +43,8 @@ from node.api.http.responses.respond import json_response
 from node.api.http.writes.ids import new_id
 from node.api.http.writes.writing import body_as
 from node.backend.acl.tokens import NOT_FOUND, hash_secret, using_token
-from node.backend.fairness.scheduler import batches
+from node.backend.fairness.pages import Page, pages_of
+from node.backend.fairness.scheduler import pause
 from node.config.trusted_network import ADVICE, trusts_network
 from node.errors import Refused
 from raftstate.clock import utc_now
@@ -136,7 +139,7 @@ async def _token_response(ctx: Context, request: web.Request, row: Token, secret
     return await _expanded(ctx, row, rendered) if "expanded" in request.query else rendered
 
 
-async def _secrets(ctx: Context, request: web.Request, rows: Sequence[Token]) -> dict[str, str]:
+async def _secrets(ctx: Context, request: web.Request, rows: Iterable[Token]) -> dict[str, str]:
     """Return the secrets of tokens by accessor id; none if the request's token may not write tokens."""
     return await decrypt_secrets(
         ctx, request, {row.accessor_id: row.sealed_secret for row in rows if row.sealed_secret}
@@ -187,27 +190,36 @@ async def tokens(ctx: Context, request: web.Request) -> web.StreamResponse:
     policies = await policy_names(ctx)
     roles = await role_names(ctx)
     now = utc_now()
-    filters = {name: request.query.get(name, "").lower() for name in ("policy", "role")}
-    filters |= {name: request.query.get(name, "") for name in ("authmethod", "servicename")}
-    rows: list[Token] = []
-    secrets: dict[str, str] = {}
-    async for part in batches(result.raw):
-        matching_rows = [
-            row
-            for row in msgspec.convert(part, list[Token])
+    policy, role = (request.query.get(name, "").lower() for name in ("policy", "role"))
+    method, service = (request.query.get(name, "") for name in ("authmethod", "servicename"))
+    listed: list[tuple[Token, str, str]] = []
+    for page in pages_of(result.raw):
+        matching = {
+            position: row
+            for position, row in enumerate(typed_rows(page.rows, Token))
             if not (row.expiration_time and expired(row.expiration_time, now))
-            and filters["policy"] in ("", *row.policies)
-            and filters["role"] in ("", *row.roles)
-            and filters["authmethod"] in ("", row.auth_method)
-            and filters["servicename"] in ("", *_services(row))
-        ]
-        rows += matching_rows
-        secrets |= await _secrets(ctx, request, matching_rows)
+            and (not policy or policy in row.policies)
+            and (not role or role in row.roles)
+            and (not method or method == row.auth_method)
+            and (not service or service in _services(row))
+        }
+        if matching:
+            secrets = await _secrets(ctx, request, matching.values())
+            hashes = page.rendition("hashes", _token_hashes).decode().split()
+            listed += [
+                (row, secrets.get(row.accessor_id, ""), hashes[position]) for position, row in matching.items()
+            ]
+        await pause()
 
-    def shape(batch: Sequence[Token]) -> list[TokenRow]:
-        return [token_row(row, policies, roles, secrets.get(row.accessor_id, "")) for row in batch]
+    def shape(batch: Sequence[tuple[Token, str, str]]) -> list[TokenRow]:
+        return [token_row(row, policies, roles, secret, digest) for row, secret, digest in batch]
 
-    return await list_response(rows, shape, result.headers)
+    return await list_response(listed, shape, result.headers, is_uniform=True)
+
+
+def _token_hashes(page: Page) -> bytes:
+    """They are a third of the work for a list, so the page keeps them. Decrypted secrets are never kept."""
+    return " ".join(map(token_hash, typed_rows(page.rows, Token))).encode()
 
 
 @routes.add("PUT", "/v1/acl/token", body=TokenBody, response=TokenRow)
