@@ -303,10 +303,15 @@ def settings_of(kind: type[msgspec.Struct]) -> list[tuple[msgspec.structs.FieldI
     """Return the field, key, type and setting for each field of a struct that represents a table."""
     result = []
     for field in msgspec.structs.fields(kind):
-        type_, *parts = get_args(field.type) if get_origin(field.type) is Annotated else (field.type,)
-        setting = _combined(parts)
+        type_, setting = split_annotation(field.type)
         result.append((field, setting.key or field.name.removesuffix("_s"), type_, setting))
     return result
+
+
+def split_annotation(annotation: Any) -> tuple[Any, Setting]:
+    """Return a field's type, and its markers as one `Setting`."""
+    type_, *parts = get_args(annotation) if get_origin(annotation) is Annotated else (annotation,)
+    return type_, _combined(parts)
 
 
 def _combined(parts: list[Setting]) -> Setting:

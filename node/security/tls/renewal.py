@@ -74,6 +74,7 @@ class CertificateRenewal:
         self._announced = ""
         self.version = adopted_trust_version(files, node)
         """Version of the trusted CAs that this node uses."""
+        self._in_use = self._read_certificate()
         self.warning = ""
         self.failure = ""
         """Why the last renewal has failed."""
@@ -89,7 +90,18 @@ class CertificateRenewal:
         """Switch to the certificate that was issued for another node name."""
         self.version = adopted_trust_version(self._files, node)
         self._node = node
+        self._in_use = self._read_certificate()
         self._wake.set()
+
+    def is_file_replaced(self) -> bool:
+        """Whether someone else has replaced the certificate, which the node reads when it starts. Blocks on I/O."""
+        return self._read_certificate() != self._in_use
+
+    def _read_certificate(self) -> bytes:
+        try:
+            return self._files.cert(self._node).read_bytes()
+        except OSError:
+            return b""
 
     def announce(self, version: str) -> None:
         """Record the version of the trusted CAs that the servers announce; empty if they issue no certificates."""
@@ -165,6 +177,7 @@ class CertificateRenewal:
             require_better(reply.certificate, self._files.cert(self._node), utc_now())
         await asyncio.to_thread(certificates.install, self._files, self._node, key, reply.certificate, reply.trusted)
         self.version = adopted_trust_version(self._files, self._node)
+        self._in_use = self._read_certificate()
         self.wrong_datacenter = datacenter_error(self._files, self._node, self._datacenter)
         self._on_renewed()
         log.info("renewed the node's certificate; it expires at %s", f"{self.expires_at:%Y-%m-%d %H:%M} UTC")
