@@ -6,7 +6,7 @@ from typing import Any
 
 from node.api.http.requests.errors import HttpError
 from node.errors import NodeError
-from node.processes.startup.configured import entry_command
+from node.processes.startup.initial_state import entry_command
 from node.server.migration.scratch import ScratchBackend, ScratchCluster
 from raftstate.model.values.input_warnings import WarningsTo, lenient
 

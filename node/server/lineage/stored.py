@@ -30,7 +30,7 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True):
 def record_in(store: Store) -> Record:
     """Return the stored record; an empty one if there is none."""
     row = store.kv.rows.get(LINEAGE_KEY)
-    return _decoded(row.value or b"") if row is not None else Record()
+    return decode_record(row.value or b"") if row is not None else Record()
 
 
 def lineage_of(store: Store, cluster_id: str) -> Lineage:
@@ -57,5 +57,6 @@ def storing_rollbacks(rollbacks: tuple[Rollback, ...]) -> KVSet:
 
 
 @lru_cache(maxsize=4)
-def _decoded(value: bytes) -> Record:
+def decode_record(value: bytes) -> Record:
+    """Return the record in a value of `LINEAGE_KEY`; an empty one if it is invalid."""
     return from_json_or(value, Record, Record())  # up to 0.10.0, a client could write this key

@@ -28,7 +28,7 @@ async def cluster(tmp_path: Path) -> AsyncIterator[Datacenter]:
 def configured_client(cluster: Datacenter) -> ConfiguredAgent:
     services = cluster.nodes["client-1"]._services
     registered = read_registered(services.agent.options.data_dir)
-    return ConfiguredAgent(services.agent, cluster.backend("client-1"), services.access.agent_tokens, registered)
+    return ConfiguredAgent(services.agent, services.access.agent_tokens, registered)
 
 
 async def wait_for(cluster: Datacenter, *, registered: bool, reported: bool) -> None:

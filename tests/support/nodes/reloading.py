@@ -41,9 +41,9 @@ class Authority:
 class ReloadingServer:
     """The node ``one``. HTTPS and gRPC are closed unless the configuration has their `ports`."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, token: str = "") -> None:
         self.ports = dict(zip(PORTS, free_ports(len(PORTS)), strict=True))
-        self.api = Api(f"127.0.0.1:{self.ports['http']}", wait_s=PATIENCE_S)
+        self.api = Api(f"127.0.0.1:{self.ports['http']}", token=token, wait_s=PATIENCE_S)
         self.log = directory / "agent.log"
         self._file = directory / "agent.json"
         self._data_dir = directory / "data"
@@ -72,5 +72,5 @@ def reload(api: Api) -> Reloaded:
     """Reload an agent. Raises UserFacingError."""
     headers = api.put("/v1/agent/reload").headers
     applied, need_restart = (headers.get(name) or "" for name in ("X-Lictor-Applied", "X-Lictor-Need-Restart"))
-    warnings = "\n".join(value for name, value in headers.items() if name == WARNING_HEADER)
+    warnings = "\n".join(headers.get_all(WARNING_HEADER))
     return Reloaded(applied.replace(",", "").split(), need_restart.replace(",", "").split(), warnings)

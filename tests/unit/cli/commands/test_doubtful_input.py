@@ -46,7 +46,7 @@ async def test_a_mistake_in_one_service_does_not_stop_the_agent(
     (started,) = started_with(tmp_path, service, monkeypatch)
     assert [warning in one for one in started.warnings] == [True]
     async with serving(tmp_path / "data") as node:
-        configured = ConfiguredAgent(node.agent, node.backend, None)
+        configured = ConfiguredAgent(node.agent, None)
         await configured.apply(started)
         await configured.close()
         assert "web" in node.agent.local.services
@@ -58,7 +58,7 @@ async def test_a_malformed_check_address_does_not_stop_the_agent(
     (started,) = started_with(tmp_path, '"check": {"tcp": "tcp://no-port", "interval": "1h"}', monkeypatch)
     assert ["The check will always fail" in one for one in started.warnings] == [True]
     async with serving(tmp_path / "data") as node:
-        configured = ConfiguredAgent(node.agent, node.backend, None)
+        configured = ConfiguredAgent(node.agent, None)
         await configured.apply(started)
         await configured.close()
         assert node.agent.local.health("web")[0] == "critical"

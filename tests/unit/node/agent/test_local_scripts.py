@@ -33,7 +33,7 @@ def files(*, is_enabled: bool = True, **definitions):
 @asynccontextmanager
 async def agent_with(directory: Path, definitions, **options):
     async with serving(directory, configured_scripts=definitions.scripts(), **options) as node:
-        configured = ConfiguredAgent(node.agent, node.agent.backend, None)
+        configured = ConfiguredAgent(node.agent, None)
         await configured.apply(definitions)
         try:
             yield node, configured

@@ -80,7 +80,7 @@ async def test_a_registration_restarts_the_critical_time_and_a_reload_does_not(t
     files = agent_of({"service": {"name": "web", "check": {"ttl": "1h"}}}, dev=True)
     async with serving(tmp_path) as node:
         checks = node.agent.local.checks
-        configured = ConfiguredAgent(node.agent, node.backend, None)
+        configured = ConfiguredAgent(node.agent, None)
         await configured.apply(files)
         await node.put("/v1/agent/check/fail/service:web")
         crashed_at = checks["service:web"].critical_since

@@ -73,7 +73,7 @@ async def test_a_sidecars_separate_checks_go_only_if_the_request_defines_it(
 async def test_a_configured_check_survives_the_registration_that_it_waits_for(tmp_path: Path) -> None:
     waiting = ConfiguredCheck(CheckDefinition(check_id="ops", name="ops", service_id="web", ttl=3600))
     async with serving(tmp_path) as node:
-        configured = ConfiguredAgent(node.agent, node.backend, None)
+        configured = ConfiguredAgent(node.agent, None)
         await configured.apply(Definitions(checks=(waiting,)))
         for _ in range(2):
             await node.put(REPLACE, WEB)

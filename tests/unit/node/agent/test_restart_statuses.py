@@ -39,7 +39,7 @@ async def listed(backend):
 @asynccontextmanager
 async def restarted(directory, backend, files=FILES, **changes):
     agent = LocalAgent(backend, options(directory, enable_script_checks=True, **changes), None, membership=None)
-    configured = ConfiguredAgent(agent, backend, None)
+    configured = ConfiguredAgent(agent, None)
     await agent.start(lambda: configured.apply(files))
     try:
         yield agent
@@ -54,7 +54,7 @@ async def test_checks_keep_their_statuses(tmp_path, monkeypatch, sidecar_status)
     await backend.use_root()
     before = {"probe": "passing", STREAM_CHECK: sidecar_status, f"{STREAM_CHECK}:alias": "passing"}
     async with serving(tmp_path, backend=backend) as node:
-        configured = ConfiguredAgent(node.agent, backend, None)
+        configured = ConfiguredAgent(node.agent, None)
         await configured.apply(FILES)
         node.agent.local.set_result("probe", "passing", "", 0.0)
         stream = await open_stream(node, SIDECAR, REGISTRATION)
@@ -82,7 +82,7 @@ async def test_checks_keep_their_statuses(tmp_path, monkeypatch, sidecar_status)
 async def run_sidecar_once(directory, backend, files, registration=REGISTRATION):
     await backend.use_root()
     async with serving(directory, backend=backend) as node:
-        configured = ConfiguredAgent(node.agent, backend, None)
+        configured = ConfiguredAgent(node.agent, None)
         await configured.apply(files)
         stream = await open_stream(node, SIDECAR, registration)
         await stream.until(lambda known: known.get("Leaf"))

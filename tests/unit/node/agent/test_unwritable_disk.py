@@ -160,7 +160,7 @@ async def test_files_take_effect_and_a_reload_undoes_nothing(tmp_path: Path) -> 
     edited = agent_of({"service": {"name": "new", "port": 2}, "check": {"name": "disk", "ttl": "1h"}}, dev=True)
     warnings = []
     async with serving(tmp_path) as node:
-        configured = ConfiguredAgent(node.agent, node.backend, None)
+        configured = ConfiguredAgent(node.agent, None)
         await configured.apply(agent_of({"service": {"name": "old"}}, dev=True))
         await node.put(REGISTER, WEB)
         with read_only(), WarningsTo(warnings.append):

@@ -30,7 +30,7 @@ def from_api(id: str) -> dict[str, str]:
 
 async def load(node: Node, **files: Any) -> set[str]:
     """Apply a configuration, and return the services and the checks that are not a sidecar's."""
-    configured = ConfiguredAgent(node.agent, node.backend, None, read_registered(node.agent.options.data_dir))
+    configured = ConfiguredAgent(node.agent, None, read_registered(node.agent.options.data_dir))
     await configured.apply(agent_of(files, dev=True))
     await configured.close()
     return {*node.agent.local.services, *(id for id in node.agent.local.checks if SIDECAR not in id)}
@@ -57,7 +57,7 @@ async def test_what_the_api_has_registered_last_stays_also_after_a_restart(tmp_p
 
 async def test_a_reload_names_what_stays_because_of_the_api(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
-        configured = ConfiguredAgent(node.agent, node.backend, None)
+        configured = ConfiguredAgent(node.agent, None)
         await configured.apply(agent_of({"services": [IN_MESH, {"name": "db", "check": ttl("a")}]}, dev=True))
         await node.put(REGISTER, IN_MESH)
         await node.put(REGISTER, {"Name": "db", "Checks": [from_api("a"), from_api("never-in-a-file")]})
@@ -71,7 +71,7 @@ async def test_a_reload_names_what_stays_because_of_the_api(tmp_path: Path) -> N
 
 async def test_a_reload_names_the_apis_sidecar_if_only_its_block_is_deleted(tmp_path: Path, caplog) -> None:
     async with serving(tmp_path) as node:
-        configured = ConfiguredAgent(node.agent, node.backend, None)
+        configured = ConfiguredAgent(node.agent, None)
         await configured.apply(agent_of({"service": IN_MESH}, dev=True))
         await node.put(REGISTER, IN_MESH)
         await configured.apply(agent_of({"service": PLAIN}, dev=True))
@@ -136,7 +136,7 @@ async def test_after_a_restart_a_deleted_sidecar_has_its_grace_period(tmp_path: 
         stream = await open_stream(node, SIDECAR, SERVER_SIDECAR)
         await stream.until(lambda known: known.get("Leaf"))
     async with serving(tmp_path) as node:
-        configured = ConfiguredAgent(node.agent, node.backend, None, read_registered(tmp_path))
+        configured = ConfiguredAgent(node.agent, None, read_registered(tmp_path))
         node.agent.options.sidecar_grace_s = 1.0 if reconnects else 0.1
         await configured.apply(agent_of({"service": PLAIN}, dev=True))
         if reconnects:
