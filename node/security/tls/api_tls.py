@@ -2,17 +2,21 @@
 
 import asyncio
 import base64
+import hashlib
 import logging
 import socket
 import ssl
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 
+from node.security.tls.expiry import subject_and_key
 from node.security.tls.https import TlsSettings
 from node.security.tls.pem_files import KeyPair
 from raftstate.model.values import pem
 
 log = logging.getLogger("lictor.certificates")
+
+CHAINS_MAX = 1024
 
 OpenConnections = Callable[[], Iterable[asyncio.Transport | None]]
 
@@ -29,6 +33,8 @@ class ApiTls:
         self._settings = settings
         self._context = settings.context()
         self._connections = connections
+        self._chains: dict[bytes, set[bytes]] = {}
+        """The chains of recent clients, by the digest of their certificate. A resumed session has only that."""
 
     async def accept(
         self, create_protocol: Callable[[], asyncio.BaseProtocol], sock: socket.socket, timeout_s: float | None
@@ -38,6 +44,8 @@ class ApiTls:
         transport, _ = await asyncio.get_running_loop().connect_accepted_socket(
             create_protocol, sock, ssl=self._context, ssl_handshake_timeout=timeout_s
         )
+        if settings.client_cas:
+            self._remember_chain(transport)
         if settings is not self._settings:  # the handshake has outlasted a change
             self._close_untrusted([transport], settings.client_cas)
 
@@ -60,26 +68,46 @@ class ApiTls:
         """Those that new connections get."""
         return self._settings
 
+    def _remember_chain(self, transport: asyncio.Transport) -> None:
+        tls = _tls_of(transport)
+        if tls is not None and (chain := tls.get_verified_chain()):
+            self._chains.setdefault(_digest(chain[0]), set()).update(map(_identity, chain))
+            if len(self._chains) > CHAINS_MAX:
+                del self._chains[next(iter(self._chains))]
+
     def _close_untrusted(self, connections: Iterable[asyncio.Transport | None], former_cas: bytes) -> None:
-        cas = _certificates(self._settings.client_cas)
-        if _certificates(former_cas) <= cas:
+        removed = _identities(former_cas) - _identities(self._settings.client_cas)
+        if not removed:
             return
-        untrusted = [item for item in connections if item is not None and _is_untrusted(item, cas)]
+        untrusted = [item for item in connections if item is not None and self._may_depend_on(removed, item)]
         for transport in untrusted:
             transport.abort()
         if untrusted:
             log.warning("a client CA was removed: closed %d connections that may depend on it", len(untrusted))
 
+    def _may_depend_on(self, cas: set[bytes], transport: asyncio.Transport) -> bool:
+        if (tls := _tls_of(transport)) is None:
+            return False
+        chain = set(map(_identity, tls.get_verified_chain()))
+        chain = chain or self._chains.get(_digest(tls.getpeercert(binary_form=True) or b""), cas)
+        return not chain.isdisjoint(cas)
 
-def _certificates(bundle: bytes) -> set[bytes]:
-    """Return a bundle's certificates as DER."""
-    return {base64.b64decode(block.body) for block in pem.blocks(bundle) if block.is_certificate}
 
-
-def _is_untrusted(transport: asyncio.Transport, cas: set[bytes]) -> bool:
-    """A resumed session does not tell its CA, so its client must connect again."""
+def _tls_of(transport: asyncio.Transport) -> ssl.SSLObject | None:
     tls: ssl.SSLObject | None = None if transport.is_closing() else transport.get_extra_info("ssl_object")
-    if tls is None:
-        return False
-    chain = tls.get_verified_chain()
-    return not chain or chain[-1] not in cas
+    return tls
+
+
+def _identities(bundle: bytes) -> set[bytes]:
+    return {_identity(base64.b64decode(block.body)) for block in pem.blocks(bundle) if block.is_certificate}
+
+
+def _identity(certificate: bytes) -> bytes:
+    try:
+        return _digest(subject_and_key(certificate))
+    except ValueError, IndexError:  # OpenSSL also reads encodings other than DER
+        return _digest(certificate)
+
+
+def _digest(data: bytes) -> bytes:
+    return hashlib.sha256(data).digest()

@@ -8,6 +8,7 @@ import hashlib
 import re
 import ssl
 from collections.abc import Iterator
+from itertools import islice
 from pathlib import Path
 
 import msgspec
@@ -68,13 +69,7 @@ def summary_of(path: Path) -> Summary:
 
 def parse(der: bytes) -> Summary:
     """Read a certificate (RFC 5280, section 4.1). Raises ValueError, IndexError."""
-    certificate, _ = _element(der, _SEQUENCE)
-    fields, _ = _element(certificate, _SEQUENCE)
-    if fields[0] == _VERSION:
-        _, fields = _element(fields, _VERSION)
-    for _ in range(2):  # serial number, signature algorithm
-        _, fields = _element(fields)
-    issuer, fields = _element(fields, _SEQUENCE)
+    issuer, fields = _element(_fields_from_issuer(der), _SEQUENCE)
     period, fields = _element(fields, _SEQUENCE)
     subject, fields = _element(fields, _SEQUENCE)
     not_before, rest = _element(period)
@@ -90,6 +85,22 @@ def parse(der: bytes) -> Summary:
         key_id=extensions.get(_SUBJECT_KEY_ID, b""),
         issuer_key_id=dict(_elements(extensions.get(_AUTHORITY_KEY_ID, b""))).get(_KEY_ID, b""),
     )
+
+
+def subject_and_key(der: bytes) -> bytes:
+    """Return what stays the same when a CA's certificate is extended. Raises ValueError, IndexError."""
+    _issuer, _period, subject, key = islice(_elements(_fields_from_issuer(der)), 4)
+    return subject[1] + key[1]
+
+
+def _fields_from_issuer(der: bytes) -> bytes:
+    certificate, _ = _element(der, _SEQUENCE)
+    fields, _ = _element(certificate, _SEQUENCE)
+    if fields[0] == _VERSION:
+        _, fields = _element(fields, _VERSION)
+    for _ in range(2):  # serial number, signature algorithm
+        _, fields = _element(fields)
+    return fields
 
 
 def _extensions(fields: bytes) -> Iterator[tuple[bytes, bytes]]:

@@ -116,7 +116,7 @@ def test_a_reload_shuts_out_the_clients_of_a_removed_ca(site: Site, key: str) ->
     staying = {client: client.connect() for client in site.clients(site.current)}
     leaving = {client: client.connect() for client in site.clients(site.retired)}
     assert all(client.is_served_on(connection) for client, connection in (staying | leaving).items())
-    sessions = {client: connection.session for client, connection in leaving.items()}
+    sessions = {client: connection.session for client, connection in (staying | leaving).items()}
     assert site.server.reload().applied == []
     resumed = {client: client.connect(session) for client, session in sessions.items()}
     assert all(
@@ -125,13 +125,14 @@ def test_a_reload_shuts_out_the_clients_of_a_removed_ca(site: Site, key: str) ->
 
     site.trust(site.current)
     assert site.server.reload()[:2] == ([f"nodes.one.{name}_client_ca_file" for name in LISTENERS], [])
-    for client, session in sessions.items():
+    for client in leaving:
         assert not client.is_served()
-        assert not client.is_served(session)
+        assert not client.is_served(sessions[client])
         wait_until_closed(leaving[client])
         wait_until_closed(resumed[client])
     for client, connection in staying.items():
         assert client.is_served_on(connection)
+        assert client.is_served_on(resumed[client])
         assert client.is_served()
 
     site.trust(site.current, site.retired)
