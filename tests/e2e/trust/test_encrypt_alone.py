@@ -193,3 +193,17 @@ def test_datacenters_of_the_previous_release_stay_linked_through_an_upgrade_and_
     for name, config, is_old in (("a", first, False), ("b", second, True), ("b", second, False), ("a", first, True)):
         site.start(name, config, is_old=is_old)
         holds(are_linked)
+
+
+def test_a_ca_that_is_removed_from_a_servers_bundle_admits_no_more_hosts(site: Site) -> None:
+    retired = Site(site.directory / "retired")
+    bundle = site.directory / "bundle.pem"
+    bundle.write_text("".join(Path(one.ca["ca_file"]).read_text() for one in (site, retired)))
+    site.start("a", SERVER | site.tls("server.dc1.consul") | {"ca_file": str(bundle)})
+    client = retired.tls("client.dc1.consul") | site.ca
+    site.start("earlier", client)
+    holds(lambda: has_members(site.api("a"), "a", "earlier"))
+    bundle.write_text(Path(site.ca["ca_file"]).read_text())
+    assert not site.api("a").put("/v1/agent/reload").headers.get("X-Lictor-Need-Restart")
+    site.start("later", client)
+    site.wait_for_log("later", REFUSED_CLIENT)
