@@ -13,7 +13,7 @@ from raftstate.state.lock_indexes import first_lock_index
 from raftstate.state.migration_tables import fence_read
 from raftstate.state.ordered_rows import prefix_end
 from raftstate.state.refusal import INVALID, TOO_LARGE, UNKNOWN_SESSION, Refused
-from raftstate.state.result import ReadResult
+from raftstate.state.result import ReadResult, Scan
 from raftstate.state.step import Step
 from raftstate.state.store import Store
 
@@ -176,11 +176,13 @@ def _write(
 
 
 def several(store: Store, keys: list[str]) -> ReadResult:
-    """The entries of those keys that exist."""
+    """The entries of those keys that exist. With large values, one message may not hold them."""
     results = [get(store, key) for key in dict.fromkeys(keys)]
     entries = [result.value for result in results if result.value is not None]
     watch = tuple(key for result in results for key in result.watch)
-    return ReadResult(max((result.index for result in results), default=1), entries, watch)
+    has_large_value = any(len(entry.value or b"") > VALUE_BYTES_DEFAULT for entry in entries)
+    rows = Scan(lambda: (entries,)) if has_large_value else entries
+    return ReadResult(max((result.index for result in results), default=1), rows, watch)
 
 
 def get(store: Store, key: str) -> ReadResult:

@@ -1,4 +1,4 @@
-"""``limits.kv_max_value_size`` and ``limits.txn_max_req_len`` decide what an agent accepts, never what it can read."""
+"""``limits.kv_max_value_size`` and ``limits.txn_max_req_len`` decide what an agent accepts, not what it reads."""
 
 import base64
 import json
@@ -19,6 +19,7 @@ from tests.support.promises import wait_until
 pytestmark = pytest.mark.slow
 
 KEY = base64.b64encode(bytes(range(32))).decode()
+GET = {"KV": {"Verb": "get", "Key": "state"}}
 LARGEST = random.Random(0).randbytes(VALUE_BYTES_MAX)
 
 
@@ -96,6 +97,9 @@ def test_the_value_limit_can_be_raised_and_lowered_and_values_stay_readable(tmp_
         others.enter_context(follower.start(kv_max_value_size=1000))
         for agent in (follower, client):
             wait_until(lambda agent=agent: agent.read("copy/state") == LARGEST)
+            results = agent.api.put("/v1/txn", [GET, {"KV": {"Verb": "get", "Key": "up"}}]).json()["Results"]
+            assert [base64.b64decode(row["KV"]["Value"]) for row in results] == [LARGEST, b"1"]
+        assert leader.status("/v1/txn", [*transaction(1, 1), *[GET] * 6]) == 413
 
     with leader.start(kv_max_value_size=1000), follower.start():
         leader.wait()

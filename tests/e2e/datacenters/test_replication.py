@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import time
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -13,7 +14,7 @@ from msgspec.structs import replace
 from node.backend.acl.tokens import hash_secret
 from node.backend.protocol.operator_rpcs import JoinWan, RemoveDatacenter
 from node.errors import TimedOut
-from node.multicluster.replication import replicator, source
+from node.multicluster.replication import new_tokens, replicator, source
 from raftstate.model.rows.acl import Token
 from raftstate.state import commands as c
 from tests.support.datacenters.replication import (
@@ -76,6 +77,35 @@ async def test_a_new_global_token_works_at_its_first_use(
         assert response.status == 200
         await fed["dc1"].request("DELETE", f"/v1/acl/token/{token['AccessorID']}")
     assert (await fed["dc2"].request("GET", "/v1/acl/token/self", token="invalid", node=node)).status == 403
+
+
+async def test_invalid_tokens_cause_few_calls_and_none_while_the_link_is_down(
+    fed: Federation, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    questions = []
+    catch_up = replicator.Replicator._missing_changes
+
+    def count(self: replicator.Replicator) -> Any:
+        questions.append(time.monotonic())
+        return catch_up(self)
+
+    async def statuses(prefix: str) -> set[int]:
+        requests = (fed["dc2"].request("GET", "/v1/kv/a", token=f"{prefix}-{number}") for number in range(100))
+        return {response.status for response in await asyncio.gather(*requests)}
+
+    monkeypatch.setattr(replicator.Replicator, "_missing_changes", count)
+    started_at = time.monotonic()
+    assert await statuses("up") == {403}
+    assert 1 <= len(questions) <= 2 + (time.monotonic() - started_at) / new_tokens.PAUSE_S
+    await fed.partition("dc1")
+    try:
+        await reaches(fed["dc2"], "failing")
+        questions.clear()
+        assert await statuses("down") == {403}
+        assert not questions
+    finally:
+        await fed.heal()
+        await reaches(fed["dc2"], "replicating")
 
 
 @pytest.mark.parametrize("kind", ["policy", "role", "token"])

@@ -92,6 +92,25 @@ def test_a_server_accepts_peers_on_its_grpc_tls_port() -> None:
         assert (node.peering_port, node.peering_address) == expected
 
 
+@pytest.mark.parametrize(
+    ("value", "txn", "expected", "warns"),
+    [
+        (1000, None, (1000, 1 << 20, 576 << 10), False),
+        (2 << 20, None, (2 << 20, 2 << 20, 2112 << 10), False),
+        (None, 2 << 20, (512 << 10, 2 << 20, 2112 << 10), False),
+        (None, 1000, (512 << 10, 512 << 10, 576 << 10), True),
+        (0, -1, (512 << 10, 1 << 20, 576 << 10), True),
+        (1 << 30, 1 << 30, (8128 << 10, 8128 << 10, 8 << 20), True),
+    ],
+)
+def test_size_limits(value: int | None, txn: int | None, expected: tuple[int, ...], warns: bool) -> None:
+    given = {"kv_max_value_size": value, "txn_max_req_len": txn}
+    agent = agent_of({"limits": {key: size for key, size in given.items() if size is not None}}, dev=True)
+    limits = loaded(agent).limits
+    assert (limits.kv_value_bytes_max, limits.txn_bytes_max, limits.command_bytes_max) == expected
+    assert any("limits." in text for text in agent.warnings) == warns
+
+
 def test_agent_wide_settings_are_translated() -> None:
     config = {
         "server": True,
