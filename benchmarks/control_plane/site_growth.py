@@ -199,8 +199,9 @@ COLD = ("apply", *STARTS)
 def _options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     turns.add_option(parser)
-    for option, names in (("--operations", OPERATIONS), ("--sizes", SIZES)):
-        parser.add_argument(option, type=three_systems.some_of(names), default=list(names), help=", ".join(names))
+    some_of = three_systems.some_of
+    parser.add_argument("--operations", type=some_of(OPERATIONS), default=[*OPERATIONS], help=", ".join(OPERATIONS))
+    parser.add_argument("--sizes", type=some_of(SIZES), default=[*SIZES], help=", ".join(SIZES))
     three_systems.add_options(parser)
     results.add_option(parser)
     return parser.parse_args()
@@ -236,7 +237,7 @@ def main() -> None:
                 if name != "Consul" or row not in ONLY_IN_LICTOR
             }
             figures[row] = turns.compare(row, sides, pairs, options.limit, [CPU_MS], warms_up=row not in COLD)
-            results.save(options.result, figures, Consul=programs["Consul"], Lictor=programs["baseline"])
+        results.save(options.result, figures, Consul=programs["Consul"], Lictor=programs["baseline"])
 
 
 if __name__ == "__main__":
