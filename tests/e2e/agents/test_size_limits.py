@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from cli.api.client import Api
+from cli.commands.migrate.check import _value_limit_blockers
 from cli.errors import Rejected, UserFacingError
 from node.config.settings import VALUE_BYTES_MAX
 from tests.support.nodes.agent_process import LICTOR, AgentProcess
@@ -88,6 +89,7 @@ def test_the_value_limit_can_be_raised_and_lowered_and_values_stay_readable(tmp_
         leader.wait()
         assert leader.status("/v1/kv/state", LARGEST + b"1") == 413
         assert leader.status("/v1/kv/state", LARGEST) == 200
+        assert _value_limit_blockers({"KVMaxValueSize": 2 << 20}, leader.api) == []
         others.enter_context(client.start())
         client.wait()
         assert client.status("/v1/kv/other", bytes(600_000)) == 413
@@ -104,6 +106,7 @@ def test_the_value_limit_can_be_raised_and_lowered_and_values_stay_readable(tmp_
     with leader.start(kv_max_value_size=1000), follower.start():
         leader.wait()
         assert leader.read("state") == LARGEST
+        assert "limits values to 1000 bytes" in _value_limit_blockers({"KVMaxValueSize": 2 << 20}, leader.api)[0]
         assert leader.status("/v1/kv/state", bytes(1001)) == 413
         assert leader.status("/v1/txn", transaction(1, 1001)) == 413
         assert leader.status("/v1/kv/state", bytes(1000)) == 200

@@ -58,6 +58,7 @@ async def test_the_api_cannot_register_the_command_of_a_file(tmp_path: Path) -> 
         assert [check.definition.interval for check in node.agent.local.checks.values()] == [86400]
 
 
+@pytest.mark.slow
 async def test_a_script_that_the_api_has_saved_does_not_run(tmp_path: Path) -> None:
     backend = SigningBackend(TestCa())
     await backend.use_root()
@@ -71,6 +72,7 @@ async def test_a_script_that_the_api_has_saved_does_not_run(tmp_path: Path) -> N
         assert list(node.agent.checks._runners) == ["daily"]
 
 
+@pytest.mark.slow
 async def test_only_a_reload_repeats_the_script_of_a_service(tmp_path: Path, monkeypatch) -> None:
     repeated = Mock()
     monkeypatch.setattr(CheckRunner, "register_again", repeated)
