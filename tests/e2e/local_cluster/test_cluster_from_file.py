@@ -87,6 +87,7 @@ def test_lifecycle_of_a_mesh_with_acls(project):
     project.write(replicas=2, cluster=acls, more='[services.web]\nupstreams = ["api"]')
     up = project.run("cluster", "up", "-config", "mesh.toml", "-token-file", "root.token")  # which it creates
     assert "critical" not in up.stdout
+    assert "the mesh files created" not in up.stdout + up.stderr
     before = project.status()
     assert [before[name]["health"] for name in ("api-1", "api-2", "edge")] == ["passing"] * 3
     assert "Hello" in get(before["web-1"]["upstreams"]["api"])
@@ -101,7 +102,9 @@ def test_lifecycle_of_a_mesh_with_acls(project):
     assert listens(project.app_port + 1)
 
     project.write(replicas=1, cluster=acls)
-    project.run("cluster", "up", "-config", "mesh.toml")
+    project.run("config", "delete", "-token-file", "root.token", "-kind", "http-route", "-name", "api")
+    up = project.run("cluster", "up", "-config", "mesh.toml")
+    assert "the mesh files created what the cluster did not have: http-route api\n" in up.stdout + up.stderr
     after = project.status()
     assert after.keys() == before.keys() - {"api-2", "web-1"}
     assert after["edge"]["pid"] == before["edge"]["pid"], "what has not changed keeps running"
