@@ -97,6 +97,12 @@ class Authorizer:
         rules = self._names[resource]
         return rules.exact.keys(), rules.prefixes.keys()
 
+    def granting_rules(self, resource: str, access: int) -> tuple[list[str], list[str]]:
+        """Return the exact names and the prefixes whose rules grant ``access``. The default is the empty prefix."""
+        rules = self._names[resource]
+        exact = [name for name, granted in rules.exact.items() if granted >= access]
+        return exact, [prefix for prefix in {"", *rules.prefixes} if rules.inherited(prefix) >= access]
+
     def allows_any(self, resource: str, access: int) -> bool:
         """Whether ``access`` is granted for at least one name."""
         return self._names[resource].max_access >= access

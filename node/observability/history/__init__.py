@@ -21,6 +21,9 @@ A manifest lists the files and the index that they cover. It is synced every fiv
 replays the rest. A server that has skipped a part of the log, or finds a damaged file, copies that range from the
 others. So the history outlives all of the original servers, and a query needs only one server.
 
+Soon after a file is complete, the thread lists its names (`name_index`). A listing then skips the files that have
+none of the names in its selector, or in its token's rules. The indexes use only space that the records leave free.
+
 Eviction
 --------
 

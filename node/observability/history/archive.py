@@ -8,6 +8,7 @@ import os
 from bisect import bisect_left, bisect_right
 from collections import Counter
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from itertools import accumulate
 from pathlib import Path
 
@@ -18,7 +19,8 @@ from node.backend.protocol.history_rpcs import Coverage, Gap, WriteRecord
 from node.config.settings import HistorySettings
 from node.host.files import sync_directory, write_private
 from node.host.stored_files import read_or_set_aside
-from node.observability.history import older, streams
+from node.observability.history import name_index, older, streams
+from node.observability.history.excerpts import Excerpt, positions_with
 from node.observability.history.segments import Segment, SegmentDamaged, SegmentFiles
 from node.security.ca.key_ring import KEY_BYTES, KeyRing, SealError
 from node.security.ca.sealing import seal, unseal
@@ -31,6 +33,8 @@ HISTORY = "history"
 SEGMENT_BYTES_MAX = 512 * 1024
 SEGMENTS_MIN = 256
 """A small history has smaller segments, because it is evicted one segment at a time."""
+INDEXED_AT_ONCE = 16
+"""How many segments get a name index in one round. Each takes a few milliseconds."""
 GAPS_MAX = 100
 DAY_S = 86400
 _encoder = msgspec.msgpack.Encoder()
@@ -135,17 +139,50 @@ class Archive:
 
     def read(self, segment: Segment, needles: Sequence[bytes] = (b"",)) -> list[WriteRecord]:
         """Return a segment's records whose encoded form contains a needle. A damaged segment becomes a gap."""
+        return list(map(_decode, _containing(needles, self._encoded(segment))))
+
+    def search(
+        self, segment: Segment, needles: Sequence[bytes], conditions: Sequence[name_index.Condition], excerpt: Excerpt
+    ) -> list[WriteRecord]:
+        """Like `read`, but it may omit the records and changes that do not meet all the conditions."""
+        index = self._files.read_index(segment) if conditions else None
+        if index is None:
+            return [_decode(excerpt.of(data, needles)) for data in _containing(needles, self._encoded(segment))]
+        if not (found := name_index.needles_in(index, conditions)):
+            return []
+        if excerpt.example_conditions:
+            excerpt = excerpt._replace(example_needles=name_index.needles_in(index, excerpt.example_conditions))
+        records = _containing(found, self._encoded(segment))
+        needles = sorted(needles, key=lambda needle: needle not in found)  # to find nothing takes longest
+        wanted = (data for data in records if any(data.find(needle) >= 0 for needle in needles))
+        return [_decode(excerpt.of(data, found)) for data in wanted]
+
+    def _encoded(self, segment: Segment) -> list[bytes]:
         if segment not in self.manifest.segments:
             return []
         try:
-            encoded = self._files.read(segment)
+            return self._files.read(segment)
         except SegmentDamaged as error:
             log.warning("history: %s; its records will be copied from the other servers", error)
             self._remove(segment)
             self.add_gap(_gap_of(segment, "a file was damaged"))
             return []
-        found = {number for needle in needles for number, data in enumerate(encoded) if data.find(needle) >= 0}
-        return [_decode(encoded[number]) for number in sorted(found)]
+
+    def index_names(self) -> None:
+        """Give the newest complete segments a name index, in the space that the records leave free."""
+        growing = [tail for tail in self._tails.values() if tail.size < self._segment_bytes]
+        indexed = self._files.index_sizes
+        missing = [item for item in self.manifest.segments if item.number not in indexed and item not in growing]
+        for segment in missing[-INDEXED_AT_ONCE:]:
+            if self._free_bytes() < segment.size:
+                return
+            with suppress(OSError):  # such as a full disk; a search then reads the segment
+                if encoded := self._encoded(segment):
+                    self._files.write_index(segment, name_index.index_of(encoded))
+
+    def _free_bytes(self) -> int:
+        used = sum(item.size for item in self.manifest.segments) + sum(self._files.index_sizes.values())
+        return self._settings.bytes_max - used
 
     def advance(self, index: int, time_s: float) -> None:
         """Note that all writes up to an index are accounted for."""
@@ -187,6 +224,8 @@ class Archive:
             self._remove(oldest)
             gap = _gap_of(oldest, f"the history was full, so {streams.contents(stream)} were evicted")
             self.note_eviction(stream, replace(gap, after_index=0, since=0.0))
+        while self._files.index_sizes and self._free_bytes() < 0:
+            self._files.remove_index(min(self._files.index_sizes))
 
     def expire(self, now_s: float) -> None:
         """Remove what is too old, and remember how far that reaches."""
@@ -234,6 +273,13 @@ class Archive:
         if self._tails.get(segment.stream) is segment:
             del self._tails[segment.stream]
         self._files.remove(segment)
+
+
+def _containing(needles: Sequence[bytes], records: list[bytes]) -> list[bytes]:
+    if len(records) > 100:  # most needles are in none of them
+        joined = b"".join(records)
+        needles = [needle for needle in needles if joined.find(needle) >= 0]
+    return [records[number] for number in positions_with(needles, records)]
 
 
 def _day(record: WriteRecord) -> str:

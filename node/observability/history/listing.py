@@ -2,6 +2,7 @@
 
 import math
 import time
+from functools import cache, partial
 
 import msgspec
 from msgspec.structs import replace
@@ -9,10 +10,12 @@ from msgspec.structs import replace
 from node.backend.protocol import history_rpcs as h
 from node.backend.protocol.history_rpcs import KEY, Entries, Entry, Gap, ListHistory, RowChange, WriteRecord
 from node.observability.history.archive import Archive, seconds_of
+from node.observability.history.excerpts import Excerpt
+from node.observability.history.name_index import Condition
 from node.observability.history.recorder import Recorder
-from node.observability.history.scan import scan
+from node.observability.history.scan import Shortcut, scan
 from node.observability.history.segments import Segment
-from node.observability.history.selection import Viewer, may_select, needles_of, selects
+from node.observability.history.selection import Viewer, may_select, needles_of, selector_patterns, selects
 from node.observability.history.streams import SERIES, has_only_keys
 
 CHANGES_SHOWN = 20
@@ -31,11 +34,21 @@ async def list_history(recorder: Recorder, viewer: Viewer, query: ListHistory) -
         is_in_period = seconds_of(segment.last_time) >= query.since and seconds_of(segment.first_time) <= until
         return is_in_period and (with_keys or not has_only_keys(segment.stream))
 
-    needles = [query.operation.encode()] if query.operation else needles_of(query.selector)
     listing = _Listing(viewer, query)
+    selector = query.selector
+    shortcut: Shortcut | None = None
+    if query.operation:  # its first record ends the search, even if the token may not read it
+        needles = [query.operation.encode()]
+    elif selector.objects or selector.prefix or selector.service or selector.kinds:
+        needles = needles_of(selector)
+        shortcut = [partial(selector_patterns, selector), *listing.readable], listing.excerpt_with_others
+    else:
+        needles = viewer.needles()
+        shortcut = listing.readable, Excerpt()
     before = (query.before, 0) if query.before else h.END
     deadline = time.monotonic() + SEARCH_S_MAX
-    async for _, record in scan(recorder, before=before, needles=needles, wants=wants, deadline=deadline):
+    found = scan(recorder, before=before, needles=needles, wants=wants, shortcut=shortcut, deadline=deadline)
+    async for _, record in found:
         if query.operation not in ("", record.operation):
             continue
         if query.since <= seconds_of(record.time) <= until:
@@ -63,9 +76,12 @@ async def _find_others(recorder: Recorder, listing: _Listing) -> None:
         return
     needles = [(record.operation or record.time).encode() for record in open_entries.values()]
     are_series = all(record.number for record in open_entries.values())
-    async for _, record in scan(
-        recorder, needles=needles, wants=lambda item: item.stream == SERIES or not are_series
-    ):
+
+    def wants(segment: Segment) -> bool:
+        return segment.stream == SERIES or not are_series
+
+    shortcut = listing.readable, listing.excerpt_with_others
+    async for _, record in scan(recorder, needles=needles, wants=wants, shortcut=shortcut):
         key = record.operation or record.index
         if key in open_entries:
             entry = listing.entries[key]
@@ -93,6 +109,10 @@ class _Listing:
         """A record of each entry that may have several."""
         self.more = False
         self.next_before = 0
+        self.readable: list[Condition] = [] if viewer.token.allows_everything else [cache(viewer.patterns)]
+        """The conditions for the changes that the token may read."""
+        self.excerpt_with_others = Excerpt(viewer.needles(), self.readable, self._is_other)
+        """It keeps enough for `has_others`."""
 
     def add(self, record: WriteRecord) -> None:
         changes = list(filter(self._is_listed, record.changes))
@@ -124,8 +144,11 @@ class _Listing:
 
     def has_others(self, record: WriteRecord) -> bool:
         """Whether undoing a record would also revert objects that the selector does not match."""
-        others = (change for change in record.changes if not selects(self._query.selector, change))
-        return any(change.kind not in h.EVENT_KINDS and self._viewer.may_read(change) for change in others)
+        return any(map(self._is_other, record.changes))
+
+    def _is_other(self, change: RowChange) -> bool:
+        is_object = change.kind not in h.EVENT_KINDS
+        return is_object and not selects(self._query.selector, change) and self._viewer.may_read(change)
 
     def _judge(self, entry: Entry, record: WriteRecord, change: RowChange) -> None:
         obstacle = change.obstacle

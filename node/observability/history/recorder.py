@@ -174,6 +174,7 @@ class _Writer:
             is_due = time.monotonic() >= self._saved_at + SAVE_S
             if is_due or self._lost or archive.manifest.sealed_by != self._ring.active_id:
                 archive.expire(self._clock.now(archive.manifest, time.time(), time.monotonic()))
+                archive.index_names()
                 archive.save()
                 self._saved_at = time.monotonic()
             self._lost = []

@@ -1,4 +1,7 @@
-"""The history's files. A segment is a sequence of frames: a length, a nonce, and records encrypted with AES-GCM."""
+"""The history's files. A segment is a sequence of frames: a length, a nonce, and records encrypted with AES-GCM.
+
+A complete segment may have a second file with its encrypted `name_index`. That is a cache, so it is never synced.
+"""
 
 import os
 from contextlib import suppress
@@ -40,9 +43,14 @@ class SegmentFiles:
         self.key = key
         self._cipher = AESGCM(key)
         self._unsynced: set[Path] = set()
+        self.index_sizes: dict[int, int] = {}
+        """The bytes of each name index, by the number of its segment."""
 
     def _path(self, segment: Segment) -> Path:
         return self._directory / f"{segment.number}.segment"
+
+    def _index_path(self, number: int) -> Path:
+        return self._directory / f"{number}.names"
 
     def append(self, segment: Segment, records: list[bytes]) -> None:
         """Add a frame of encoded records."""
@@ -68,8 +76,34 @@ class SegmentFiles:
             raise SegmentDamaged(f"{self._path(segment)} is missing or damaged") from None
         return records
 
+    def write_index(self, segment: Segment, index: bytes) -> None:
+        """Store a segment's name index. It is valid only for the segment as it is now."""
+        nonce = os.urandom(_NONCE_BYTES)
+        data = nonce + self._cipher.encrypt(nonce, index, msgspec.msgpack.encode(segment))
+        self.index_sizes[segment.number] = len(data)
+        path = self._index_path(segment.number)
+        with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
+            file.write(data)
+
+    def read_index(self, segment: Segment) -> bytes | None:
+        """Return a segment's name index; None if it has none. An invalid one is deleted."""
+        if segment.number not in self.index_sizes:
+            return None
+        try:
+            data = self._index_path(segment.number).read_bytes()
+            return self._cipher.decrypt(data[:_NONCE_BYTES], data[_NONCE_BYTES:], msgspec.msgpack.encode(segment))
+        except FileNotFoundError, InvalidTag, ValueError:
+            self.remove_index(segment.number)
+            return None
+
+    def remove_index(self, number: int) -> None:
+        """Delete the name index of a segment, if it has one."""
+        if self.index_sizes.pop(number, None) is not None:
+            self._index_path(number).unlink(missing_ok=True)
+
     def remove(self, segment: Segment) -> None:
-        """Delete a segment's file."""
+        """Delete a segment's files."""
+        self.remove_index(segment.number)
         self._path(segment).unlink(missing_ok=True)
 
     def keep_only(self, segments: list[Segment]) -> None:
@@ -80,6 +114,13 @@ class SegmentFiles:
                 path.unlink()
             elif path.stat().st_size > sizes[path]:
                 os.truncate(path, sizes[path])
+        numbers = {self._index_path(segment.number): segment.number for segment in segments}
+        self.index_sizes = {}
+        for path in matching(self._directory, "*.names"):
+            if path in numbers:
+                self.index_sizes[numbers[path]] = path.stat().st_size
+            else:
+                path.unlink()
 
     def sync(self) -> None:
         """Make the appended frames durable."""

@@ -1,5 +1,7 @@
 """Which changes a request asks for, and which of them its token may read. Pure."""
 
+from collections.abc import Sequence
+
 import msgspec
 
 from node.backend.acl.commands import config_permission
@@ -11,7 +13,26 @@ from node.backend.protocol.callers import AGENT, UNKNOWN
 from node.backend.protocol.history_rpcs import RowChange, Selector
 from node.observability.audit_log.objects import entry_of
 from node.observability.history.capture import UNNAMED
+from node.observability.history.name_index import ANY, Pattern, whole
 from raftstate.acl import LIST, READ, WRITE, Authorizer
+from raftstate.acl.rules import INTENTION
+from raftstate.entries import KINDS
+
+PATTERNS_MAX = 32
+"""Looking for more names of one kind costs about as much as checking each change."""
+_NAMED_RESOURCES = {
+    h.KEY: "key",
+    h.INTENTION: INTENTION,
+    h.NODE: "node",
+    h.SERVICE: "node",
+    h.CHECK: "node",
+    h.EVENT: "event",
+    h.CANARY: "service",
+    **{name: "service" for name, kind in KINDS.items() if kind.read == "service"},
+    h.ENTRY_JWT: INTENTION,
+}
+"""By kind: the resource whose rules `Viewer.may_read` applies to a name. For an instance, that is its service."""
+_ALL_KINDS = (*_NAMED_RESOURCES, h.POLICY, h.ROLE, h.QUERY, *h.EVENT_KINDS, *h.UNKEPT_KINDS, *KINDS)
 
 
 def selects(selector: Selector, change: RowChange) -> bool:
@@ -71,6 +92,27 @@ def _needle(kind: str, name: str) -> bytes:
     return (name or kind).encode()
 
 
+def selector_patterns(selector: Selector, kind: str, is_instance: bool) -> Sequence[Pattern]:
+    """The `name_index.Condition` of a selector."""
+    if kind == h.SNAPSHOT:
+        return ANY
+    if selector.kinds and kind not in selector.kinds:
+        return ()
+    if selector.service:
+        return whole(selector.service), whole("*")
+    start = f"{kind}/"
+    patterns = []
+    for id in selector.objects or (selector.prefix,):
+        name = id.partition("/")[2]
+        if kind == h.INTENTION and id.startswith(f"{h.ENTRY_JWT}/"):
+            patterns.append(Pattern(name, is_end=True))
+        elif kind == h.INTENTION and id.startswith(start):  # the record may have a service's name before either end
+            patterns.append(Pattern("".join(name.partition("/")[:2])))
+        elif start.startswith(id[: len(start)]):
+            patterns.append(Pattern(name, is_start=True, is_end=bool(selector.objects)))
+    return patterns
+
+
 class Viewer(msgspec.Struct, frozen=True):
     """A token's current permissions."""
 
@@ -106,6 +148,28 @@ class Viewer(msgspec.Struct, frozen=True):
                 return token.allows("operator", "", READ)
         permission = config_permission(change.kind, change.name, READ)
         return permission is None or permission.is_granted(token)
+
+    def patterns(self, kind: str, is_instance: bool) -> Sequence[Pattern]:
+        """The `name_index.Condition` of the changes that the token may read."""
+        token = self.token
+        if kind == h.QUERY:
+            return ANY if token.allows_any("query", READ) or token.allows("acl", "", WRITE) else ()
+        if kind not in _NAMED_RESOURCES:
+            return ANY if self.may_read(RowChange(kind, "", "")) else ()
+        resource = "service" if is_instance and kind in (h.SERVICE, h.CHECK) else _NAMED_RESOURCES[kind]
+        names, prefixes = token.granting_rules(resource, READ)
+        if "" in prefixes or len(names) + len(prefixes) > PATTERNS_MAX:
+            return ANY
+        if resource == INTENTION and (names or prefixes):
+            names.append("*")
+        return [*map(whole, names), *(Pattern(prefix, is_start=True) for prefix in prefixes)]
+
+    def needles(self) -> list[bytes]:
+        """Like `needles_of`, for the records with a change that the token may read."""
+        if self.token.allows("operator", "", READ):  # it may read the kinds of another release too
+            return [b""]
+        groups = [(h.SERVICE, True), (h.CHECK, True), *((kind, False) for kind in _ALL_KINDS)]
+        return list({pattern.needle(group[0]) for group in groups for pattern in self.patterns(*group)})
 
     def hidden_cause(self, change: RowChange, index: int) -> str:
         """Return which of `history_rpcs.CAUSES` hides the values of a readable change at ``index``; empty if none."""
