@@ -131,7 +131,7 @@ def _may_hold_key(entry: Entry) -> bool:
                 return True
             texts.update(value)
             values += value.values()
-    return any(has_private_key(str(text)) for text in texts)
+    return any(map(has_private_key, map(str, texts)))
 
 
 def _key_paths(entry: Entry) -> Iterator[str]:

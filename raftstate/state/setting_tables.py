@@ -158,7 +158,8 @@ class ConfigEntries(Table[tuple[str, str], ConfigEntry]):
     @override
     def reindex(self, key: tuple[str, str], old: ConfigEntry | None, new: ConfigEntry | None) -> None:
         super().reindex(key, old, new)
-        self.spellings.record(key, exists=new is not None)
+        if old is None or new is None:
+            self.spellings.record(key, exists=new is not None)
         self.sanitized.pop(key, None)
         if new is not None and (entry := sanitized(new.kind, new.entry)) != new.entry:
             self.sanitized[key] = entry

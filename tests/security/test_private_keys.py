@@ -83,6 +83,13 @@ async def test_running_servers_repair_an_entry_once(tmp_path: Path) -> None:
         assert len((await leader.backend.query("config.exposed_keys")).value) == 1
 
 
+async def test_the_search_for_keys_in_a_large_batch_lets_others_run() -> None:
+    changes = (c.BatchChange(c.SetConfigEntry("service-defaults", f"s{number}", {})) for number in range(500))
+    state = Upgraded()
+    admission = KeyAdmission(lambda: state.backend.machine.store, state.keys).admit(c.Batch(tuple(changes)))
+    assert len(list(admission.__await__())) == 5
+
+
 class Upgraded:
     """A state that an older release wrote, without any admission."""
 

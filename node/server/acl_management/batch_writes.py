@@ -72,7 +72,10 @@ class BatchWrites:
             raise Refused("writing this internal key is for servers only", http_status=403)
         if self._tokens is not None:
             principal = await self._tokens.resolve(request.token)
-            if missing := first_missing(principal, await required_permissions(command, self._stored)):
+            needed = (
+                () if principal.authorizer.allows_everything else await required_permissions(command, self._stored)
+            )
+            if missing := first_missing(principal, needed):
                 raise Refused(denial_message(principal, missing), http_status=403)
         elif any(isinstance(change.command, _ACL_CHANGES) for change in command.changes):
             raise Refused("policies and roles require ACLs, which are disabled in this cluster", http_status=401)

@@ -24,6 +24,8 @@ from raftstate.state import commands as c
 from raftstate.state.refusal import INVALID, Refused
 from raftstate.state.store import Store
 
+CHANGES_PER_STEP = 100
+
 
 class KeyAdmission:
     """Seals, removes or rejects the private keys in a write."""
@@ -37,10 +39,7 @@ class KeyAdmission:
         try:
             match command:
                 case c.Batch():
-                    changes = [
-                        replace(change, command=await self.admit(change.command)) for change in command.changes
-                    ]
-                    return replace(command, changes=tuple(changes))
+                    return await self._admit_batch(command)
                 case c.SetConfigEntry():
                     return await self._admit_entry(command)
                 case c.SetEntryJwt():
@@ -51,6 +50,14 @@ class KeyAdmission:
         except (BadEntry, BadRequest) as error:
             raise Refused(INVALID, str(error)) from None
         return command
+
+    async def _admit_batch(self, command: c.Batch) -> c.Batch:
+        changes = []
+        for number, change in enumerate(command.changes, 1):
+            changes.append(replace(change, command=await self.admit(change.command)))
+            if number % CHANGES_PER_STEP == 0:
+                await asyncio.sleep(0)  # not the fair queue, because other writes wait for this one
+        return replace(command, changes=tuple(changes))
 
     async def _admit_entry(self, command: c.SetConfigEntry) -> c.SetConfigEntry:
         kind = command.kind

@@ -43,7 +43,7 @@ _BINARY_KEY = re.compile(
 
 def has_private_key(text: str) -> bool:
     """Whether a text contains a private key."""
-    return redacted(text) != text
+    return len(text) >= _KEY_CHARS_MIN and redacted(text) != text
 
 
 def redacted(text: str, encodings: int = _ENCODINGS_MAX) -> str:

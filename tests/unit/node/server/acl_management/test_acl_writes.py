@@ -42,6 +42,15 @@ async def test_even_without_acls_a_batch_writes_no_reserved_key_and_no_policy() 
     assert not writes_reserved_key(encode(c.DeletePolicy(NODE_CA_KEY)))
 
 
+async def test_a_management_tokens_batch_reads_no_rows_for_its_permissions() -> None:
+    apply = AsyncMock(return_value=Mock(refusal=None))
+    query = AsyncMock()
+    writes = BatchWrites(apply, TokenResolver(LocalBackend(), management_secret=ROOT), query)
+    change = c.BatchChange(c.SetConfigEntry("service-defaults", "api", {}))
+    await writes.run(WriteBatch(ROOT, encode(c.Batch((change,))), ""))
+    assert (apply.await_count, query.await_count) == (1, 0)
+
+
 async def applied(directory: Path, command: Any, secret: str = "", rows: dict | None = None) -> list:
     """Return the commands that a write with the management token leads to."""
     backend = LocalBackend()
