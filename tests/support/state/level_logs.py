@@ -62,6 +62,9 @@ def logs_at(level: int) -> Iterator[tuple[str, list[Step]]]:
         yield f"hosts-of-{saved}", _encoded([*_raise_to(saved), *_host_tokens(), SAVE, *raised, *_expulsion()])
     if level in (6, 7):  # without and with the rule expires_requests_by_command
         yield "old-requests", _encoded([*raised, *[c.KVDelete("absent")] * 5200])
+    if level >= 11:  # with the rule lower_case_takes_address
+        sidecars = [c.CatalogRegister(_NODE, _sidecar("DB")), c.RegisterService(_sidecar("db"))]
+        yield "two-spellings", _encoded([*raised, *sidecars])
 
 
 def _raise_to(level: int) -> list[Event]:
