@@ -14,6 +14,7 @@ from raftstate.model.rows.catalog import (
     SERF_HEALTH,
     CatalogNode,
     CatalogService,
+    Check,
     InstanceHealth,
     Node,
     ServiceInstance,
@@ -21,7 +22,7 @@ from raftstate.model.rows.catalog import (
 )
 from raftstate.model.rows.usage import CatalogUsage
 from raftstate.model.values.name_case import name_key
-from raftstate.state.catalog_tables import INSTANCE_LIST
+from raftstate.state.catalog_tables import INSTANCE_LIST, CheckKey
 from raftstate.state.changes import WatchKey, folded
 from raftstate.state.external import gateways_to
 from raftstate.state.instance_health import HealthParts, health_parts, join_health, sorted_checks
@@ -228,6 +229,8 @@ def changed_rows(store: Store, name: str, params: Mapping[str, Any], mark: Mark)
         return _changed_names(store, "nodes", mark, store.nodes.rows.get)
     if name == "catalog.service_names" and not params:
         return _changed_names(store, "services", mark, partial(_listed_tags, store))
+    if name == "health.state" and params.keys() == {"state"}:
+        return _changed_checks(store, params["state"], mark)
     return _changed_instances(store, name, params, mark) if params.keys() == {"service"} else None
 
 
@@ -242,6 +245,15 @@ def _changed_names(store: Store, listing: str, mark: Mark, row_of: Callable[[str
 
 def _listed_tags(store: Store, service: str) -> list[str] | None:
     return sorted(store.services.tags.get(service, ())) if service in store.services.by_name else None
+
+
+def _changed_checks(store: Store, state: str, mark: Mark) -> ChangedRows | None:
+    changed = store.recent.checks.since(mark.checks)
+    if changed is None:
+        return None
+    checks, watch_key = _checks_in_state(store, state)
+    watch = (watch_key,)
+    return ChangedRows(store.index_of(watch), watch, {key: checks.get(key) for key in sorted(changed)})
 
 
 def _changed_instances(store: Store, name: str, params: Mapping[str, Any], mark: Mark) -> ChangedRows | None:
@@ -309,14 +321,19 @@ def health_checks(store: Store, service: str) -> ReadResult:
 
 def health_state(store: Store, state: str = "any") -> ReadResult:
     """All checks in the given state; ``any`` matches every state."""
-    checks = store.checks.rows if state == "any" else store.checks.by_status.get(state, {})
-    watch = ("checks",) if state == "any" else ("check-state", state)
+    checks, watch = _checks_in_state(store, state)
     if len(checks) <= SORTED_CHECKS_MAX:
         return store.result(list(sorted_checks(checks)), watch)
     runs = [block.rows for block in store.checks.order.between()]
     if state == "any":
         return store.result(Scan(lambda: runs, runs), watch)
     return store.result(Scan(lambda: ([row for row in run if row.status == state] for run in runs)), watch)
+
+
+def _checks_in_state(store: Store, state: str) -> tuple[dict[CheckKey, Check], WatchKey]:
+    if state == "any":
+        return store.checks.rows, ("checks",)
+    return store.checks.by_status.get(state, {}), ("check-state", state)
 
 
 def _keys(key_prefixes: tuple[str, ...], names: tuple[str, ...]) -> list[WatchKey]:

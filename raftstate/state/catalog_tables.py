@@ -210,6 +210,7 @@ class Checks(Table[CheckKey, Check]):
 
     @override
     def reindex(self, key: CheckKey, old: Check | None, new: Check | None) -> None:
+        self._recent.checks.record(key)
         for row in (old, new):
             if row is not None:
                 self._recent.instances.record((row.node, row.service_id))

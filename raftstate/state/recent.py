@@ -53,6 +53,7 @@ class RecentChanges:
         """Instances whose row, checks or node have changed. An empty ID means every instance of the node."""
         self.names = RecentKeys[tuple[str, str]]()
         """(list, name): the changed entries of the lists ``nodes`` and ``services``."""
+        self.checks = RecentKeys[tuple[str, str]]()
         self.revocations = RecentKeys[tuple[str, str, str]]()
         self.linked_revocations = RecentKeys[tuple[str, str, str, str]]()
         self._removed_proxies: OrderedDict[InstanceKey, RemovedProxy] = OrderedDict()
@@ -70,8 +71,8 @@ class RecentChanges:
 
     def mark(self, index: int = 0) -> Mark:
         """Return the current position. ``index``: that of the store."""
-        counts = self.instances.count, self.names.count, self.revocations.count, self.linked_revocations.count
-        return Mark(self, *counts, index)
+        catalog = self.instances.count, self.names.count, self.checks.count
+        return Mark(self, *catalog, self.revocations.count, self.linked_revocations.count, index)
 
 
 class Mark(NamedTuple):
@@ -80,6 +81,7 @@ class Mark(NamedTuple):
     history: RecentChanges
     instances: int
     names: int
+    checks: int
     revocations: int
     linked_revocations: int
     applied_index: int

@@ -161,19 +161,20 @@ def test_applying_a_delta_to_an_old_result_gives_the_new_one(log: list[c.Command
         if number % every:
             continue
         of_services = product(("health.service", "health.connect"), state_commands.SERVICES)
-        for name, service in (*of_services, ("catalog.nodes", ""), ("catalog.service_names", "")):
-            params = {"service": service} if service else {}
+        of_states = product(("health.state",), ("any", "passing", "warning", "critical"))
+        for name, subject in (*of_services, *of_states, ("catalog.nodes", ""), ("catalog.service_names", "")):
+            params = {"state" if name == "health.state" else "service": subject} if subject else {}
             answer = run_query(state.store, name, params)
             whole = rows_of(name, answer.value)
-            if (name, service) in held:
-                mark, rows = held[name, service]
+            if (name, subject) in held:
+                mark, rows = held[name, subject]
                 changed = changed_rows(state.store, name, params, mark)
                 assert changed is not None
                 before = dict(rows)
                 upserts, deletes = apply_changes(rows, changed.rows)
                 assert (changed.index, changed.watch, rows) == (answer.index, answer.watch, whole)
                 assert (upserts, set(deletes)) == (difference(before, whole)[0], set(difference(before, whole)[1]))
-            held[name, service] = state.store.recent.mark(), whole
+            held[name, subject] = state.store.recent.mark(), whole
 
 
 def indexes(table: Table[Any, Any]) -> dict[str, Any]:
