@@ -16,6 +16,7 @@ from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
+from operator import itemgetter
 
 BOUNDS_S = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
 """Upper bounds of a timing's buckets."""
@@ -113,9 +114,10 @@ class Timing:
             self.observe(time.monotonic() - started_at)
 
     def recent(self) -> list[float]:
-        """Return up to `RECENT_MAX` durations from the last `RECENT_S` seconds, in ascending order."""
-        since = time.monotonic() - RECENT_S
-        return sorted(seconds for at, seconds in tuple(self._recent) if at >= since)
+        """Return up to `RECENT_MAX` durations from the last `RECENT_S` seconds, the oldest first."""
+        recent = list(self._recent)  # a copy, because other threads may add to it
+        start = bisect_left(recent, (time.monotonic() - RECENT_S,))
+        return [seconds for _, seconds in recent[start:]]
 
 
 def quantile(ascending: list[float], fraction: float) -> float:
@@ -150,7 +152,7 @@ class Metric[Series: Counter | Timing]:
 
     def series(self) -> list[tuple[tuple[str, ...], Series]]:
         """Return every series with its label values."""
-        return sorted(self._series.items(), key=lambda item: item[0])
+        return sorted(self._series.items(), key=itemgetter(0))
 
 
 COUNTERS: dict[str, Metric[Counter]] = {}

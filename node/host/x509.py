@@ -2,6 +2,7 @@
 
 import datetime
 import os
+from functools import lru_cache
 
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
@@ -14,6 +15,12 @@ SKEW = datetime.timedelta(minutes=5)
 LONG_SKEW = datetime.timedelta(days=1)
 """The same for certificates that are valid for years. A host may issue them at boot, before its clock is set."""
 COMMON_NAME_BYTES_MAX = 64
+
+
+@lru_cache(maxsize=8)
+def ca_certificate(pem: str) -> x509.Certificate:
+    """Parse a CA's certificate. Each scrape of the metrics asks for the same few. Raises ValueError."""
+    return x509.load_pem_x509_certificate(pem.encode())
 
 
 def key_pem(key: ec.EllipticCurvePrivateKey) -> bytes:

@@ -182,7 +182,7 @@ def _status(job: Job, history: _History) -> JobStatus:
         name=job.label,
         scope=job.scope.value,
         running=len(history.running),
-        failing=any(instance.recent_failures() >= FAILING_AFTER for instance in history.running),
+        failing=history.failures > 0 and any(item.recent_failures() >= FAILING_AFTER for item in history.running),
         failures=history.failures,
         last_success=history.last_success,
         last_failure=history.last_failure,

@@ -26,9 +26,14 @@ _VALUES: dict[str, Callable[[JobStatus], float]] = {
 def job_series(jobs: Supervisor, metric: str) -> list[tuple[Labels, float]]:
     """Return one metric's value for each job."""
     value_of = _VALUES[metric]
-    return [((("name", status.name),), value_of(status)) for status in jobs.statuses()]
+    return [(_labels_of(status), value_of(status)) for status in jobs.statuses()]
 
 
 def job_samples(jobs: Supervisor) -> list[tuple[str, Labels, float]]:
     """Return the name, labels and value of every series."""
-    return [(metric, *series) for metric in JOB_METRICS for series in job_series(jobs, metric)]
+    labelled = [(_labels_of(status), status) for status in jobs.statuses()]
+    return [(metric, labels, value_of(status)) for metric, value_of in _VALUES.items() for labels, status in labelled]
+
+
+def _labels_of(status: JobStatus) -> Labels:
+    return (("name", status.name),)

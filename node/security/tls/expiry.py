@@ -8,6 +8,7 @@ import hashlib
 import re
 import ssl
 from collections.abc import Iterator
+from functools import lru_cache
 from itertools import islice
 from pathlib import Path
 
@@ -67,6 +68,7 @@ def summary_of(path: Path) -> Summary:
         raise PkiError(f"certificate {path} cannot be read: {error}") from None
 
 
+@lru_cache(maxsize=4)  # each scrape of the metrics asks for the same one
 def parse(der: bytes) -> Summary:
     """Read a certificate (RFC 5280, section 4.1). Raises ValueError, IndexError."""
     issuer, fields = _element(_fields_from_issuer(der), _SEQUENCE)

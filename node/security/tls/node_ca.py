@@ -22,7 +22,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, load_pem_priv
 from msgspec.structs import replace
 
 from node.errors import PkiError
-from node.host.x509 import key_pem
+from node.host.x509 import ca_certificate, key_pem
 from node.security.ca.key_ring import KeyRing
 from node.security.ca.policy import LeafRejected, parse_csr, verified_public_key
 from node.security.ca.schedule import overlap
@@ -81,7 +81,7 @@ class NodeCa(msgspec.Struct, frozen=True):
 
     @property
     def signer(self) -> x509.Certificate:
-        return _certificate(self.trusted[0])
+        return ca_certificate(self.trusted[0])
 
     @property
     def _all_trusted(self) -> tuple[str, ...]:
@@ -103,7 +103,7 @@ class NodeCa(msgspec.Struct, frozen=True):
     @property
     def certificates(self) -> list[bytes]:
         """The trusted certificates, DER."""
-        return [_certificate(pem).public_bytes(Encoding.DER) for pem in self._all_trusted]
+        return [ca_certificate(pem).public_bytes(Encoding.DER) for pem in self._all_trusted]
 
     @property
     def version(self) -> str:
@@ -170,7 +170,7 @@ class NodeCa(msgspec.Struct, frozen=True):
     @property
     def next_created_at(self) -> datetime.datetime:
         """In the first step of a rotation: when the rotation started."""
-        return _certificate(self.trusted[1]).not_valid_after_utc - datetime.timedelta(days=CA_DAYS)
+        return ca_certificate(self.trusted[1]).not_valid_after_utc - datetime.timedelta(days=CA_DAYS)
 
     def start_rotation(self, now: datetime.datetime, rotation_id: str = "") -> NodeCa:
         """Return the first step of a rotation. Raises PkiError if one is in progress."""
@@ -213,7 +213,7 @@ class NodeCa(msgspec.Struct, frozen=True):
         )
 
     def _cross_sign(self) -> str:
-        old, new = map(_certificate, self.trusted)
+        old, new = map(ca_certificate, self.trusted)
         if self.leaked or new.subject != old.subject:
             return ""
         return certificate_pem(cross_sign(new, old, _private_key(self.key))).decode() + self.cross_signed
@@ -226,7 +226,7 @@ class NodeCa(msgspec.Struct, frozen=True):
 
     @property
     def previous_certificate(self) -> x509.Certificate | None:
-        return _certificate(self.previous) if self.previous else None
+        return ca_certificate(self.previous) if self.previous else None
 
     @property
     def previous_trusted_until(self) -> datetime.datetime | None:
@@ -271,11 +271,7 @@ def _public_key(csr_pem: str) -> ec.EllipticCurvePublicKey:
 
 
 def _fingerprint(pem: str) -> str:
-    return trust_version([_certificate(pem).public_bytes(Encoding.DER)])
-
-
-def _certificate(pem: str) -> x509.Certificate:
-    return x509.load_pem_x509_certificate(pem.encode())
+    return trust_version([ca_certificate(pem).public_bytes(Encoding.DER)])
 
 
 def _private_key(pem: str) -> ec.EllipticCurvePrivateKey:

@@ -11,7 +11,7 @@ from cryptography import x509
 from node.backend.protocol.action_rpcs import ActionKind
 from node.backend.protocol.ca_rpcs import MESH, NODE, CaSchedule, GetCaSchedules
 from node.errors import NodeError
-from node.host.x509 import key_id_of
+from node.host.x509 import ca_certificate, key_id_of
 from node.security.ca.schedule import rotation_time
 from node.server.backend.actions import Actions
 from node.server.hosts.node_certificates import NodeCertificates
@@ -99,12 +99,12 @@ class AutomaticRotation:
         bundle: CARoots = certificate_authority.roots(self._store()).value
         if bundle.active_root_id:
             previous = previous_root(bundle.roots, utc_now())
-            root = _certificate(bundle.roots[0].root_cert)
+            root = ca_certificate(bundle.roots[0].root_cert)
             yield self._schedule(
-                MESH, root, self._mesh_obstacle(bundle), _certificate(previous.root_cert) if previous else None
+                MESH, root, self._mesh_obstacle(bundle), ca_certificate(previous.root_cert) if previous else None
             )
         ca = self._certificates.ca()
-        signer = _certificate(self._certificates.trusted_pem())
+        signer = ca_certificate(self._certificates.trusted_pem())
         schedule = self._schedule(NODE, signer, self._node_obstacle(), ca.previous_certificate if ca else None)
         yield {**schedule, "IsLeaked": self._certificates.is_replacing_leaked_ca()}
 
@@ -138,7 +138,3 @@ class AutomaticRotation:
 
     def _common_obstacle(self) -> Obstacle:
         return Obstacle() if self._clocks.all_agree() else _CLOCKS
-
-
-def _certificate(pem: str) -> x509.Certificate:
-    return x509.load_pem_x509_certificate(pem.encode())

@@ -15,17 +15,21 @@ def header_lines(name: str, help: str | None, kind: str) -> Iterator[str]:
 
 def sample_line(name: str, labels: Labels, value: float) -> str:
     """Return the line of one series."""
-    pairs = ",".join(f'{label}="{_escaped(text)}"' for label, text in labels)
-    return f"{name}{{{pairs}}} {number(value)}" if labels else f"{name} {number(value)}"
+    return f"{name}{{{label_pairs(labels)}}} {number(value)}" if labels else f"{name} {number(value)}"
+
+
+def label_pairs(labels: Labels) -> str:
+    """Return what stands between the braces of a series."""
+    return ",".join([f'{label}="{_escaped(text)}"' for label, text in labels])
 
 
 def number(value: float) -> str:
     """Format a value, or the bound of a bucket."""
+    if math.isfinite(value):
+        return str(int(value)) if value.is_integer() else repr(value)
     if math.isnan(value):
         return "NaN"
-    if math.isinf(value):
-        return "+Inf" if value > 0 else "-Inf"
-    return str(int(value)) if value == int(value) else repr(value)
+    return "+Inf" if value > 0 else "-Inf"
 
 
 def _escaped(value: str) -> str:

@@ -8,13 +8,15 @@ import math
 import time
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
+from itertools import accumulate, chain
 from typing import Any, NamedTuple
 
 from node.observability.consul_metrics import INTERVAL_S, Interval, consul_counters, consul_timings
 from raftstate.metrics import BOUNDS_S, COUNTERS, RECENT_S, TIMINGS, Metric, Statistics, quantile
-from raftstate.model.values.prometheus import Labels, header_lines, number, sample_line
+from raftstate.model.values.prometheus import Labels, header_lines, label_pairs, number, sample_line
 
 QUANTILES = (0.5, 0.9, 0.99)
+_BOUNDS = tuple(map(number, (*BOUNDS_S, math.inf)))
 
 
 class Sample(NamedTuple):
@@ -48,8 +50,9 @@ def gauge_lines(descriptions: Mapping[str, str], samples: Iterable[Sample]) -> I
     for sample in samples:
         by_name[sample.name].append(sample)
     for name, series in sorted(by_name.items()):
-        yield from header_lines(prometheus_name(name), descriptions[name], sample_type(name))
-        yield from (sample_line(prometheus_name(name), item.labels, item.value) for item in series)
+        exposed_name = prometheus_name(name)
+        yield from header_lines(exposed_name, descriptions[name], sample_type(name))
+        yield from [sample_line(exposed_name, item.labels, item.value) for item in series]
 
 
 def _counter_lines() -> Iterator[str]:
@@ -65,20 +68,19 @@ def _histogram_lines() -> Iterator[str]:
     for name, metric in sorted(TIMINGS.items()):
         yield from header_lines(name, metric.help, "histogram")
         for labels, item in _labelled(metric):
-            total = 0
-            for bound, count in zip((*BOUNDS_S, math.inf), item.buckets, strict=True):
-                total += count
-                yield sample_line(f"{name}_bucket", (*labels, ("le", number(bound))), total)
+            start = f"{name}_bucket{{{label_pairs(labels)}," if labels else f"{name}_bucket{{"
+            totals = list(accumulate(item.buckets))
+            yield from [f'{start}le="{bound}"}} {total}' for bound, total in zip(_BOUNDS, totals, strict=True)]
             yield sample_line(f"{name}_sum", labels, item.sum_s)
-            yield sample_line(f"{name}_count", labels, total)
+            yield sample_line(f"{name}_count", labels, totals[-1])
 
 
 def _summary_lines(*, is_leader: bool) -> Iterator[str]:
     for name, timing in sorted(consul_timings(is_leader=is_leader).items()):
-        recent_ms = sorted(seconds * 1000 for series in timing.series for seconds in series.recent())
+        recent_s = sorted(chain.from_iterable(series.recent() for series in timing.series))
         name = prometheus_name(name)
         yield from header_lines(name, timing.help, "summary")
-        yield from (sample_line(name, (("quantile", str(q)),), quantile(recent_ms, q)) for q in QUANTILES)
+        yield from [f'{name}{{quantile="{q}"}} {number(quantile(recent_s, q) * 1000)}' for q in QUANTILES]
         yield sample_line(f"{name}_sum", (), sum(series.sum_s for series in timing.series) * 1000)
         yield sample_line(f"{name}_count", (), timing.events)
 
@@ -139,15 +141,19 @@ def _interval_row(name: str, count: float, total: float) -> dict[str, Any]:
 
 def _json_row(name: str, labels: Labels, count: float, total: float, recent: list[float]) -> dict[str, Any]:
     """Return a row. Its rate and distribution are computed from the recent values."""
-    mean = sum(recent) / len(recent) if recent else 0.0
-    return {
+    row = {
         "Name": name,
         "Count": int(count),
         "Rate": len(recent) / RECENT_S,
         "Sum": total,
-        "Min": min(recent, default=0.0),
-        "Max": max(recent, default=0.0),
-        "Mean": mean,
-        "Stddev": math.sqrt(sum((value - mean) ** 2 for value in recent) / len(recent)) if recent else 0.0,
+        "Min": 0.0,
+        "Max": 0.0,
+        "Mean": 0.0,
+        "Stddev": 0.0,
         "Labels": dict(labels),
     }
+    if recent:
+        mean = sum(recent) / len(recent)
+        deviation = math.dist(recent, [mean] * len(recent)) / math.sqrt(len(recent))
+        row.update(Min=min(recent), Max=max(recent), Mean=mean, Stddev=deviation)
+    return row

@@ -2,13 +2,16 @@
 
 import asyncio
 from collections.abc import AsyncIterator
+from unittest.mock import Mock
 
 import pytest
 
 from proxy.net import jobs
 from proxy.net.jobs import FAILING_AFTER, OnFailure, ProxyJob, record_success
 from proxy.net.tasks import Tasks
+from proxy.telemetry.job_metrics import JOB_METRICS, job_samples
 from raftstate.backoff import Backoff
+from tests.support.promises import eventually
 
 
 @pytest.fixture
@@ -80,3 +83,17 @@ async def test_when_a_job_is_failing(
     assert bool(tasks.jobs.failing()) == is_failing
     await tasks.close()
     assert tasks.jobs.failing() == (), "a job whose scope has ended is no longer a problem"
+
+
+async def test_a_scrape_reads_each_job_once_and_no_instance_of_a_healthy_one(
+    tasks: Tasks, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for _ in range(3):
+        tasks.start_job(ProxyJob.WORKER, asyncio.Event().wait)
+    await eventually(lambda: [status.running for status in tasks.jobs.statuses()] == [3])
+    status = Mock(wraps=jobs._status)
+    recent_failures = Mock(return_value=0)
+    monkeypatch.setattr(jobs, "_status", status)
+    monkeypatch.setattr(jobs._Instance, "recent_failures", recent_failures)
+    assert job_samples(tasks.jobs) == [(metric, (("name", "worker"),), 0) for metric in JOB_METRICS]
+    assert (status.call_count, recent_failures.call_count) == (1, 0)

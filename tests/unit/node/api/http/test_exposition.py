@@ -2,6 +2,7 @@
 
 import json
 import statistics
+from unittest.mock import Mock
 
 import pytest
 
@@ -10,6 +11,7 @@ from node.api.http.endpoints.exposition import Sample, as_json, prometheus
 from node.observability.consul_metrics import Intervals
 from raftstate import metrics
 from raftstate.metrics import counter, timing
+from raftstate.model.values import prometheus as text_format
 
 
 @pytest.fixture(autouse=True)
@@ -43,6 +45,28 @@ def test_a_timing_is_a_histogram_of_seconds_and_consuls_summary_of_milliseconds(
     assert "consul_kvs_apply_sum 6" in page
     assert "consul_kvs_apply_count 2" in page
     assert "# TYPE consul_kvs_apply summary" in page
+
+
+def test_the_labels_of_a_histogram_are_escaped_once_for_all_buckets(monkeypatch: pytest.MonkeyPatch) -> None:
+    timing("lictor_a_seconds", "As.", "name").labels('"').observe(0.25)
+    timing("lictor_b_seconds", "Bs.").labels().observe(0.25)
+    escaped = Mock(wraps=text_format._escaped)
+    monkeypatch.setattr(text_format, "_escaped", escaped)
+    page = prometheus({}, []).splitlines()
+    assert r'lictor_a_seconds_bucket{name="\"",le="0.25"} 1' in page
+    assert 'lictor_b_seconds_bucket{le="0.1"} 0' in page
+    assert escaped.call_count == 3, "the buckets, the sum and the count"
+
+
+def test_the_distribution_of_a_timing_does_not_depend_on_the_order_of_its_values() -> None:
+    durations = (0.4, 0.1, 0.9, 0.2, 0.3)
+    series = timing("lictor_a_seconds", "As.", consul="consul.a").labels()
+    for seconds in durations:
+        series.observe(seconds)
+    assert 'consul_a{quantile="0.5"} 300' in prometheus({}, []).splitlines()
+    found = as_json([], Intervals().last())["Samples"][0]
+    expected = (0.1, 0.9, statistics.mean(durations), statistics.pstdev(durations))
+    assert (found["Min"], found["Max"], found["Mean"], found["Stddev"]) == pytest.approx(expected)
 
 
 def test_a_timing_without_recent_values_has_no_quantiles() -> None:
