@@ -62,7 +62,7 @@ def exposes_key(kind: str, entry: Entry) -> bool:
 def sanitized(kind: str, entry: Entry) -> dict[str, Any]:
     """Return a stored entry that is safe to expose: with normalized certificates, and without any unsealed key."""
     result = with_secret(kind, _normalized(kind, entry), _only_sealed)
-    return dict(without_private_keys(result)) if _may_hold_key(result) else result
+    return dict(without_private_keys(result)) if may_hold_key(result) else result
 
 
 def with_secret(kind: str, entry: Entry, change: Callable[[str], str]) -> dict[str, Any]:
@@ -117,7 +117,7 @@ def without_private_keys(value: Any) -> Any:
     return value
 
 
-def _may_hold_key(entry: Entry) -> bool:
+def may_hold_key(entry: Entry) -> bool:
     """Whether a value has a private key or a JSON Web Key. This is much faster than locating or removing one."""
     texts: set[str] = set()
     values: list[Any] = [entry]
@@ -135,7 +135,7 @@ def _may_hold_key(entry: Entry) -> bool:
 
 
 def _key_paths(entry: Entry) -> Iterator[str]:
-    if not _may_hold_key(entry):
+    if not may_hold_key(entry):
         return
     pending: list[tuple[str, Any]] = [("", entry)]  # no recursion: the depth of a new entry is not bounded yet
     while pending:

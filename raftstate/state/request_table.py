@@ -16,6 +16,7 @@ _NEW_FIELDS = {"SourceName": fields_since(Intention, 2), "LocalBindPort": fields
 
 A result that was loaded from a snapshot has no other type information.
 """
+_SCALARS = frozenset((str, int, bool, bytes, float, type(None)))
 SMALL_BYTES_MAX = 512
 """A result up to this size is kept for as long as its ID."""
 
@@ -81,11 +82,22 @@ def _without_new_fields(value: Any) -> Any:
     if isinstance(value, msgspec.Struct):
         value = msgspec.to_builtins(value, builtin_types=(bytes,))
     if isinstance(value, list | tuple):
-        return [_without_new_fields(item) for item in value]
+        return [item if type(item) in _SCALARS else _without_new_fields(item) for item in value]
     if not isinstance(value, dict):
         return value
-    new = next((fields for marker, fields in _NEW_FIELDS.items() if marker in value), frozenset())
-    return {key: _without_new_fields(item) for key, item in value.items() if item or key not in new}
+    new = _new_fields_of(value)
+    return {
+        key: item if type(item) in _SCALARS else _without_new_fields(item)
+        for key, item in value.items()
+        if item or key not in new
+    }
+
+
+def _new_fields_of(row: dict[str, Any]) -> frozenset[str]:
+    for marker, fields in _NEW_FIELDS.items():
+        if marker in row:
+            return fields
+    return frozenset()
 
 
 def _weight(row: Request) -> int:

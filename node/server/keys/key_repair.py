@@ -7,6 +7,7 @@ because during an upgrade the leader may be an older one.
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterator
+from itertools import batched
 
 import msgspec
 
@@ -71,11 +72,13 @@ class KeyRepair:
         succeeded = True
         if state == self._scanned:
             return True
-        for number, row in enumerate(list(store.intentions.rows.values())):
-            if changes := tuple(_intention_changes(row)):
-                succeeded &= await self._write(f"intention {row.id}", *changes)
-            if number % _INTENTIONS_PER_YIELD == 0:
-                await asyncio.sleep(0)
+        for rows in batched(list(store.intentions.rows.values()), _INTENTIONS_PER_YIELD, strict=False):
+            await asyncio.sleep(0)
+            if not key_material.may_hold_key({"Intentions": msgspec.to_builtins(rows)}):
+                continue
+            for row in rows:
+                if changes := tuple(_intention_changes(row)):
+                    succeeded &= await self._write(f"intention {row.id}", *changes)
         self._scanned = state if succeeded else None
         return succeeded
 
