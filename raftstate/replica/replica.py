@@ -244,9 +244,14 @@ class Replica:
     def _apply(self, index: int, data: bytes) -> Any:
         applied = self.machine.apply(index, data)
         self._snapshot_manager.logged_bytes += len(data)
+        self._snapshot_manager.logged_changes += 1 + len(applied.touched)
         if self.watches is not None:
             self.watches.notify(applied.touched)
         return applied
+
+    def snapshot_when_idle_only_if(self, observers_are_saving: Callable[[], bool]) -> None:
+        """See `SnapshotManager.observers_are_saving`."""
+        self._snapshot_manager.observers_are_saving = observers_are_saving
 
     def require_level(self, level: int) -> None:
         """Keep releases below this feature level from starting on this server's data."""

@@ -2,6 +2,8 @@
 
 import asyncio
 import gc
+import logging
+import math
 from collections.abc import Callable, Coroutine, Iterable
 from typing import Any
 
@@ -16,8 +18,14 @@ from raftstate.state.free_store import free_store
 from raftstate.state.machine import StateMachine
 from raftstate.state.store import Store
 
+log = logging.getLogger(__name__)
+
 SLICE_S, PAUSE_S = 0.002, 0.001
 """How long writing a snapshot may block the loop, and how long it then pauses."""
+IDLE_S = 10.0
+"""A replica without writes for this long is idle. Observers of the state have saved what they saw by then."""
+BYTES_PER_CHANGE = 1024
+"""Writing this much of a snapshot takes about half as long as replaying one change. See `logged_changes`."""
 
 _SNAPSHOTS = timing(
     "lictor_snapshot_seconds",
@@ -92,6 +100,10 @@ class SnapshotManager:
         """The index of the newest snapshot."""
         self.logged_bytes = 0
         """The size of the commands applied since the newest snapshot. The replica updates it."""
+        self.logged_changes = 0
+        """The number of those commands and of the keys that they touched, which a restart's time depends on."""
+        self.observers_are_saving: Callable[[], bool] = lambda: True
+        """Whether the state's observers can save what they saw. If not, they need the log to be replayed."""
         self._machine, self._store, self._clock = machine, store, clock
         self._entries, self._bytes = entries, bytes_
         self._on_written, self._on_replaced = on_written, on_replaced
@@ -100,6 +112,9 @@ class SnapshotManager:
         """Whether a backup was restored since the newest snapshot, in which case the log contains the whole backup.
         """
         self._writing = self._installing = False
+        self._seen_applied = 0
+        self._idle_at = math.inf
+        """When the replica becomes idle, unless it applies an entry after ``_seen_applied``."""
 
     async def load(self, first_entry: int) -> None:
         """Load the newest snapshot at startup. ``first_entry`` is the index of the journal's first entry, or 0.
@@ -109,7 +124,7 @@ class SnapshotManager:
         meta = await asyncio.to_thread(self._store.latest, first_entry)
         if meta is not None:
             restorer = self._machine.restorer()
-            await asyncio.to_thread(_feed, restorer, self._store.open(meta))
+            self._size = await asyncio.to_thread(_feed, restorer, self._store.open(meta))
             restorer.finish()
             self.index = meta.index
         elif first_entry:
@@ -122,9 +137,14 @@ class SnapshotManager:
         if core.install is not None and not self._installing:
             self._installing = True
             return self._install(core, core.install)
-        if not self._writing and not self._installing and self._needs_snapshot(core):
+        if self._writing or self._installing:
+            return None
+        if self._needs_snapshot(core):
             self._writing = True
             return self._take_snapshot(core)
+        if self._wants_idle_snapshot(core):
+            self._writing = True
+            return self._take_idle_snapshot(core)
         return None
 
     def restored(self) -> None:
@@ -138,9 +158,34 @@ class SnapshotManager:
         has_grown = new_entries >= self._entries or self.logged_bytes >= self._bytes
         if not core.snapshot_wanted and not (has_grown and self.logged_bytes >= self._size // 4):
             return False
-        term = core.term_at(core.applied)
         # A follower may need a new snapshot even without new entries, if the last one is damaged.
-        return (new_entries > 0 or core.snapshot_wanted) and term is not None and not core.backup.in_progress(term)
+        return (new_entries > 0 or core.snapshot_wanted) and _can_snapshot(core)
+
+    def _wants_idle_snapshot(self, core: RaftCore) -> bool:
+        """Whether the replica is idle, and a snapshot would shorten a restart by more than it costs."""
+        if self.logged_changes < self._entries or self.logged_changes < self._size // BYTES_PER_CHANGE:
+            return False
+        return self._is_idle(core) and self.observers_are_saving() and _can_snapshot(core)
+
+    def _is_idle(self, core: RaftCore) -> bool:
+        """A leader is not idle while a follower lags, which would need the whole snapshot instead of some entries."""
+        if core.applied != self._seen_applied:
+            self._seen_applied = core.applied
+            self._idle_at = self._clock() + IDLE_S
+            return False
+        return self._clock() >= self._idle_at and not any(core.lag().values())
+
+    async def _take_idle_snapshot(self, core: RaftCore) -> None:
+        """The replica can do without this snapshot, so a full disk does not stop it."""
+        logged_bytes, logged_changes = self.logged_bytes, self.logged_changes
+        self._idle_at = math.inf
+        try:
+            await self._take_snapshot(core)
+        except OSError as error:
+            self._writing = False
+            self.logged_bytes += logged_bytes
+            self.logged_changes += logged_changes
+            log.warning("raft: cannot write a snapshot: %s; check this server's disk before its log grows", error)
 
     async def _take_snapshot(self, core: RaftCore) -> None:
         with _SNAPSHOTS.labels("write").measure():
@@ -148,6 +193,7 @@ class SnapshotManager:
 
     async def _write(self, core: RaftCore) -> None:
         self.logged_bytes = 0
+        self.logged_changes = 0
         task = SnapshotTask(core, self._machine, self._store)
         try:
             slice_end = self._clock() + SLICE_S
@@ -174,29 +220,42 @@ class SnapshotManager:
                 await asyncio.to_thread(install.writer.commit)
                 meta = await asyncio.to_thread(self._store.latest, install.index)
                 restorer = self._machine.restorer()
-                await asyncio.to_thread(_feed, restorer, self._store.open(meta))
+                self._size = await asyncio.to_thread(_feed, restorer, self._store.open(meta))
         finally:
             self._installing = False
         # Stale reads have seen the old state until now. There must be no await from here on.
         old_state = restorer.finish()
         core.installed()
         self.index = install.index
+        self.logged_bytes = 0
+        self.logged_changes = 0
         self._on_replaced(old_state)
 
 
-def _feed(restorer: StateRestorer, chunks: Iterable[bytes]) -> None:
-    """Read a snapshot into a new state, in a thread. The GC is paused, or it would traverse the state repeatedly."""
+def _can_snapshot(core: RaftCore) -> bool:
+    term = core.term_at(core.applied)
+    return term is not None and not core.backup.in_progress(term)
+
+
+def _feed(restorer: StateRestorer, chunks: Iterable[bytes]) -> int:
+    """Read a snapshot into a new state, in a thread, and return its size in bytes.
+
+    The GC is paused, or it would traverse the state repeatedly.
+    """
+    size = 0
     was_enabled = gc.isenabled()
     gc.disable()
     try:
         for chunk in chunks:
             restorer.feed(chunk)
+            size += len(chunk)
         restorer.check()
     finally:
         # Freeze before the GC resumes. Otherwise all new rows are young, and scanning them would stall the loop.
         gc.freeze()
         if was_enabled:
             gc.enable()
+    return size
 
 
 async def free_state(replaced: Any) -> None:

@@ -1,0 +1,118 @@
+"""An idle replica takes a snapshot early, so that a restart replays little."""
+
+import errno
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+
+from raftstate.replica.replica import Replica
+from raftstate.replica.snapshots import IDLE_S
+from raftstate.storage.snapshots import SnapshotStore, SnapshotWriter
+from tests.support.promises import eventually
+from tests.support.raft.cluster import ReplicaCluster
+from tests.support.raft.machine import command
+
+pytestmark = pytest.mark.slow
+
+ENTRIES = 20
+"""The threshold. An idle replica counts each entry and each key that it touches, so it needs only ten writes."""
+
+
+async def write(cluster: ReplicaCluster, count: int, prefix: str = "k", value: str = "v") -> int:
+    """Return the last index."""
+    for number in range(count):
+        applied = await cluster.apply(command(f"{prefix}{number}", f"{prefix}{number}", value))
+    return applied.index
+
+
+def starts_snapshot(replica: Replica, *, after_s: float) -> bool:
+    """Let time pass for the snapshots alone, and return whether one is being written then."""
+    manager = replica._snapshot_manager
+    replica._after_pump()
+    now = manager._clock()
+    manager._clock = lambda: now + after_s
+    replica._after_pump()
+    return manager._writing
+
+
+async def test_a_server_that_is_killed_while_idle_replays_nothing(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with ReplicaCluster(tmp_path, 1, snapshot_entries=ENTRIES) as cluster:
+        index = await write(cluster, 10)
+        leader = await cluster.leader()
+        assert starts_snapshot(leader, after_s=IDLE_S)
+        await eventually(lambda: leader.status().snapshot_index == index)
+        assert not starts_snapshot(leader, after_s=10 * IDLE_S)
+        await cluster.crash(leader.id)
+        apply = Mock()
+        monkeypatch.setattr(type(leader.machine), "apply", apply)
+        restarted = await cluster.start(leader.id)
+        await restarted.reads.wait_applied(index)
+        assert restarted.machine.registers == leader.machine.registers
+        assert apply.call_count == 0
+
+
+async def test_a_short_log_or_a_short_pause_causes_no_snapshot(tmp_path: Path) -> None:
+    async with ReplicaCluster(tmp_path, 1, snapshot_entries=ENTRIES) as cluster:
+        leader = await cluster.leader()
+        await write(cluster, 2, value="v" * 100_000)
+        assert not starts_snapshot(leader, after_s=10 * IDLE_S)
+        await write(cluster, 8, "a")
+        for prefix in "bcd":
+            await write(cluster, 1, prefix)
+            assert not starts_snapshot(leader, after_s=0.9 * IDLE_S)
+
+
+async def test_the_log_is_kept_for_an_observer_that_cannot_save(tmp_path: Path) -> None:
+    async with ReplicaCluster(tmp_path, 1, snapshot_entries=ENTRIES) as cluster:
+        leader = await cluster.leader()
+        leader.snapshot_when_idle_only_if(lambda: False)
+        await write(cluster, 10)
+        assert not starts_snapshot(leader, after_s=IDLE_S)
+        leader.snapshot_when_idle_only_if(lambda: True)
+        assert starts_snapshot(leader, after_s=IDLE_S)
+
+
+async def test_a_large_state_needs_a_longer_log_even_after_a_restart(tmp_path: Path) -> None:
+    async with ReplicaCluster(tmp_path, 1, snapshot_entries=ENTRIES) as cluster:
+        index = await write(cluster, 10, value="v" * 10_000)
+        leader = await cluster.leader()
+        assert starts_snapshot(leader, after_s=IDLE_S)
+        await eventually(lambda: leader.status().snapshot_index == index)
+        await cluster.crash(leader.id)
+        restarted = await cluster.start(leader.id)
+        await write(cluster, 10, "small")
+        assert not starts_snapshot(restarted, after_s=IDLE_S)
+
+
+async def test_a_leader_keeps_the_log_for_an_absent_follower(tmp_path: Path) -> None:
+    async with ReplicaCluster(tmp_path, 3, snapshot_entries=ENTRIES) as cluster:
+        leader = await cluster.leader()
+        absent = next(name for name in cluster.names if name != leader.id)
+        await cluster.crash(absent)
+        await write(cluster, 10)
+        leader = await cluster.leader()
+        assert not starts_snapshot(leader, after_s=IDLE_S)
+        await cluster.start(absent)
+        await eventually(lambda: leader.status().snapshot_index > 0 or starts_snapshot(leader, after_s=IDLE_S))
+
+
+@pytest.mark.parametrize(("owner", "step"), [(SnapshotStore, "begin"), (SnapshotWriter, "commit")])
+async def test_a_full_disk_does_not_stop_an_idle_server(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, owner: type, step: str
+) -> None:
+    async with ReplicaCluster(tmp_path, 1, snapshot_entries=ENTRIES) as cluster:
+        await write(cluster, 10)
+        leader = await cluster.leader()
+        with monkeypatch.context() as patch:
+            patch.setattr(owner, step, Mock(side_effect=OSError(errno.ENOSPC, "No space left on device")))
+            assert starts_snapshot(leader, after_s=IDLE_S)
+            await eventually(lambda: not leader._snapshot_manager._writing)
+            assert not starts_snapshot(leader, after_s=10 * IDLE_S), "it tries again only after another write"
+        assert not list((tmp_path / leader.id / "snapshots").iterdir())
+        index = await write(cluster, 1, "later")
+        assert starts_snapshot(leader, after_s=IDLE_S)
+        await eventually(lambda: leader.status().snapshot_index == index)
+        assert cluster.failures.empty()
