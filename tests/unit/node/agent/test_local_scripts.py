@@ -1,16 +1,20 @@
 """With ``enable_local_script_checks``, only an agent's files can make it run a command."""
 
+import asyncio
 from contextlib import asynccontextmanager
 from pathlib import Path
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from node.agent.checks import manager
 from node.agent.checks.runner import CheckResult, CheckRunner
+from node.agent.registrations import Registrations
+from node.errors import NodeError
 from node.processes.startup.configured import ConfiguredAgent
 from tests.support.api.http_api import SigningBackend, TestCa, serving
 from tests.support.consul.agent_files import agent_of
+from tests.support.promises import eventually
 
 SCRIPT = {"Args": ["backup"], "Interval": "1s"}
 DAILY = {"id": "daily", "name": "daily", "args": ["backup"], "interval": "24h"}
@@ -91,3 +95,22 @@ async def test_the_script_of_a_sidecar_in_a_file_runs_until_the_setting_is_turne
         await configured.apply(files(service=web, is_enabled=False))
         assert "Scripts are disabled" in output(node, "daily")
         assert not node.agent.checks._runners
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_valid", [True, False])
+async def test_an_edited_script_keeps_its_status_at_a_restart_only_if_it_will_run(
+    tmp_path: Path, monkeypatch, is_valid: bool
+) -> None:
+    backend = SigningBackend(TestCa())
+    await backend.use_root()
+    async with agent_with(tmp_path, files(check=DAILY), backend=backend) as (node, _):
+        await eventually(lambda: output(node, "daily") == "it ran")
+        await node.agent.sync.wait_for_push(("check", "daily"), 10.0)
+    monkeypatch.setattr(manager, "probe_for", lambda definition, **_: asyncio.Event().wait)
+    edited = files(check=DAILY | {"args": ["backup", "-v"]})
+    if not is_valid:
+        monkeypatch.setattr(Registrations, "register_check", AsyncMock(side_effect=NodeError("rejected")))
+    async with agent_with(tmp_path, edited, backend=backend) as (node, _):
+        await eventually(lambda: not node.agent.local.checks["daily"].awaits_first_run)
+        assert node.agent.local.checks["daily"].row.status == ("passing" if is_valid else "critical")
