@@ -14,11 +14,13 @@ from node.config.reader import TableReader, is_domain, is_reserved
 from node.config.settings import (
     ANY_ADDRESS,
     CLIENT,
+    COMMAND_OVERHEAD_BYTES,
     RPC_PORT,
     SERVER,
     ClusterConfig,
     ConsulFallbackSettings,
     DnsSettings,
+    Limits,
     Liveness,
     NodeConfig,
     RaftTimings,
@@ -91,7 +93,13 @@ def read_tables(
         "renamed": dict(renamed),
         "workloads": Workloads(),
     }
-    checked = {"raft": _raft, "liveness": _liveness, "dns": _dns, "consul_fallback": _consul_fallback}
+    checked = {
+        "raft": _raft,
+        "limits": _limits,
+        "liveness": _liveness,
+        "dns": _dns,
+        "consul_fallback": _consul_fallback,
+    }
     for name, struct in TABLES.items():
         if name not in ("cluster", "node"):
             preset[name] = checked[name](top) if name in checked else top.table(name).read(struct)
@@ -117,6 +125,19 @@ def _raft(top: TableReader) -> RaftTimings:
         return timings
     table.add_error("", "must satisfy 2 x heartbeat < election_timeout_min < election_timeout_max")
     return RaftTimings()
+
+
+def _limits(top: TableReader) -> Limits:
+    """A raised size also raises the defaults of the limits that would bound it."""
+    limits = (table := top.table("limits")).read(Limits)
+    largest = limits.kv_value_bytes_max
+    if "txn_bytes_max" in table.values:
+        largest = max(largest, limits.txn_bytes_max)
+    else:
+        limits = replace(limits, txn_bytes_max=max(limits.txn_bytes_max, largest))
+    if "command_bytes_max" in table.values:
+        return limits
+    return replace(limits, command_bytes_max=max(limits.command_bytes_max, largest + COMMAND_OVERHEAD_BYTES))
 
 
 def _liveness(top: TableReader) -> Liveness:

@@ -25,7 +25,6 @@ from node.config.node_name import default_node_name
 from node.config.settings import (
     ANY_ADDRESS,
     COMMAND_BYTES_MAX,
-    COMMAND_OVERHEAD_BYTES,
     SERVER,
     VALUE_BYTES_MAX,
     Limits,
@@ -44,7 +43,6 @@ LOG_LEVELS = {
     "error": "error", "off": "error",
 }  # fmt: skip
 TOKEN_CHARS_MIN = 32
-"""Space reserved for a Raft command's overhead, on top of the largest value."""
 _UNBOUNDED = ("limits.http_max_conns_per_client", "limits.rpc_handshake_timeout")
 """Keys for which 0 or -1 means no limit."""
 AUTOPILOT_KEYS = {
@@ -614,20 +612,15 @@ class _Translation:
         """As in Consul, a transaction may be as large as a value. A lowered limit does not apply to other writes."""
         value_key = "limits.kv_max_value_size"
         txn_key = "limits.txn_max_req_len"
-        defaults = Limits()
         value_bytes = self._size_limit(value_key)
         txn_bytes = self._size_limit(txn_key)
         if value_bytes:
             self._set("limits.kv_value_bytes_max", value_key, value_bytes)
-        txn_bytes_min = value_bytes or defaults.kv_value_bytes_max
+        txn_bytes_min = value_bytes or Limits().kv_value_bytes_max
         if 0 < txn_bytes < txn_bytes_min:
             self._warnings.append(f"{txn_key} is below {value_key}, so {txn_bytes_min} is used, as in Consul")
-        key = txn_key if txn_bytes > value_bytes else value_key
-        if txn_bytes or value_bytes > defaults.txn_bytes_max:
-            self._set("limits.txn_bytes_max", key, max(txn_bytes, txn_bytes_min))
-        command_bytes = max(value_bytes, txn_bytes) + COMMAND_OVERHEAD_BYTES
-        if command_bytes > defaults.command_bytes_max:
-            self._set("limits.command_bytes_max", key, command_bytes)
+        if txn_bytes:
+            self._set("limits.txn_bytes_max", txn_key, max(txn_bytes, txn_bytes_min))
 
     def _size_limit(self, key: str) -> int:
         """Return the nearest limit that Lictor allows; 0 for the default."""

@@ -156,3 +156,20 @@ def test_an_empty_string_is_unset_and_surrounding_whitespace_is_ignored() -> Non
     named = '[cluster]\ndatacenter = ""\ndns_domain = " mesh "\ndata_dir = ""\n' + SERVER
     config = parse_config(named, Path("/srv/cluster.toml"))
     assert (config.datacenter, config.dns_domain, config.data_dir) == ("dc1", "mesh", Path("/srv/lictor-data"))
+
+
+@pytest.mark.parametrize(
+    ("limits", "txn_bytes", "command_bytes"),
+    [
+        ("", 1 << 20, 576 << 10),
+        ("kv_value_bytes_max = 1000", 1 << 20, 576 << 10),
+        ("kv_value_bytes_max = 2097152", 2 << 20, 2112 << 10),
+        ("txn_bytes_max = 2097152", 2 << 20, 2112 << 10),
+        ("kv_value_bytes_max = 2097152\ntxn_bytes_max = 5000\ncommand_bytes_max = 4096", 5000, 4096),
+    ],
+)
+def test_a_raised_size_limit_raises_the_defaults_that_bound_it(
+    limits: str, txn_bytes: int, command_bytes: int
+) -> None:
+    config = parse(f"[limits]\n{limits}\n{SERVER}")
+    assert (config.limits.txn_bytes_max, config.limits.command_bytes_max) == (txn_bytes, command_bytes)
