@@ -14,6 +14,7 @@ from typing import override
 import msgspec
 
 from node.errors import NodeError
+from node.host.logs import add_destination
 from proxy.logs.formats import JsonFormatter, KeyValueFormatter
 from proxy.logs.line_file import LineFile
 from proxy.logs.line_writer import LineWriter
@@ -202,10 +203,9 @@ _SEVERITIES = (
 
 def add_log_files(settings: LogFile) -> None:
     """Add the configured log destinations. Raises NodeError."""
-    root = logging.getLogger()
     if settings.path:
         try:
-            root.addHandler(LineHandler(LineWriter(RotatedFile(settings))))
+            add_destination(LineHandler(LineWriter(RotatedFile(settings))))
         except OSError as error:
             raise NodeError(f"the log cannot be written to {settings.path}: {error.strerror or error}") from None
     if settings.syslog_facility:
@@ -214,6 +214,6 @@ def add_log_files(settings: LogFile) -> None:
             raise NodeError(
                 f"syslog_facility: {settings.syslog_facility!r} is unknown: use a facility such as LOCAL0"
             )
-        root.addHandler(SyslogHandler(facility, settings.syslog_name, SYSLOG_PATH))
-    for handler in root.handlers:
+        add_destination(SyslogHandler(facility, settings.syslog_name, SYSLOG_PATH))
+    for handler in logging.getLogger().handlers:
         handler.setFormatter(JsonFormatter() if settings.json else KeyValueFormatter())

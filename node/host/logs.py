@@ -5,6 +5,7 @@ from collections import deque
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import override
+from weakref import WeakSet
 
 from proxy.logs.formats import JsonFormatter, KeyValueFormatter
 from proxy.logs.serving_output import log_handler
@@ -29,10 +30,24 @@ _attached: dict[logging.Handler, int] = {}
 """The handlers added by `attached_handler`, and the root logger's level without them."""
 
 
+_destinations: WeakSet[logging.Handler] = WeakSet()
+"""The handlers that get the node's own level. The root level may be lower while a client streams the log."""
+
+
+def add_destination(handler: logging.Handler) -> None:
+    """Send a handler all records at or above the node's log level, also after that has changed."""
+    root = logging.getLogger()
+    handler.setLevel(next(iter(_attached.values()), root.level))
+    _destinations.add(handler)
+    root.addHandler(handler)
+
+
 def set_log_level(level: str) -> None:
     """Log messages of this level and above."""
     node_level = logging.getLevelNamesMapping()[level.upper()]
     _attached.update(dict.fromkeys(_attached, node_level))
+    for destination in _destinations:
+        destination.setLevel(node_level)
     logging.getLogger().setLevel(min([node_level, *(handler.level for handler in _attached)]))
 
 
@@ -62,12 +77,11 @@ recent_logs = RecentLogs()
 def setup_logging(level: str, *, as_json: bool = False) -> None:
     """Send every logger's lines to stderr, and buffer the most recent ones."""
     handler = log_handler()
-    handler.setLevel(getattr(logging, level.upper()))  # the root level may be lower while a client streams the log
     handler.setFormatter(JsonFormatter() if as_json else KeyValueFormatter())
     logging.captureWarnings(as_json)
-    root = logging.getLogger()
-    recent_logs.setLevel(handler.level)
-    root.handlers[:] = [handler, recent_logs]
+    logging.getLogger().handlers.clear()
+    add_destination(handler)
+    add_destination(recent_logs)
     set_log_level(level)
     # aiohttp warns of connections that our own shutdown closes.
     logging.getLogger("aiohttp.access").setLevel(logging.ERROR)

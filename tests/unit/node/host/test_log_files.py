@@ -10,6 +10,9 @@ import pytest
 
 from node.errors import NodeError
 from node.host.log_files import LogFile, RotatedFile, SyslogHandler, add_log_files
+from node.host.logs import attached_handler, set_log_level
+from proxy.logs.serving_output import LineHandler
+from tests.support.promises import wait_until
 
 
 @pytest.fixture
@@ -130,3 +133,22 @@ def test_syslog_may_start_late_or_restart(tmp_path: Path, capfd: pytest.CaptureF
 def test_an_unknown_syslog_facility_is_refused(root: logging.Logger) -> None:
     with pytest.raises(NodeError, match="'LOCAL9' is unknown"):
         add_log_files(LogFile(syslog_facility="LOCAL9"))
+
+
+def test_a_file_has_the_nodes_level_also_while_a_client_streams_the_log(root: logging.Logger, tmp_path: Path) -> None:
+    before = logging.getLevelName(root.level)
+    file = tmp_path / "lictor.log"
+    try:
+        set_log_level("warning")
+        add_log_files(LogFile(str(file)))
+        with attached_handler(logging.NullHandler(logging.DEBUG)):
+            root.debug("for the client")
+            set_log_level("info")
+            root.info("after the reload")
+        wait_until(lambda: "after the reload" in file.read_text())
+        assert "for the client" not in file.read_text()
+    finally:
+        set_log_level(before)
+        for handler in root.handlers:
+            if isinstance(handler, LineHandler):
+                handler.close()
