@@ -24,6 +24,8 @@ def differences(parsed: ParsedConfig, host: Host, *, dev: bool) -> Iterator[str]
     for key in filter(parsed.is_set, parsed.values):
         if key.endswith(".ca_path") and host.has_nested_files(Path(host.path(parsed.text(key)))):
             yield f"{key}: the certificates in its subdirectories are not trusted. Move them up"
+    if parsed.is_set("locality.zone"):
+        yield "locality.zone applies, but the catalog shows it as `zone` in the node's Meta, and not in its Locality"
     if 0 < parsed.integer(_CONNECTIONS) < _CONNECTIONS_DEFAULT:
         yield f"{_CONNECTIONS} limits only other hosts, and not the clients on loopback or on a Unix socket"
 

@@ -7,15 +7,18 @@ from node.config.settings import RAFT_MULTIPLIER_MAX
 
 _MODE = "limits.request_limits.mode"
 _SERVER_RATES = ("limits.request_limits.read_rate", "limits.request_limits.write_rate")
+_RPC_RATE = "limits.rpc_rate"
 _BURST = "limits.rpc_max_burst"
 _MULTIPLIER = "performance.raft_multiplier"
 
 
 def read_limits(parsed: ParsedConfig, *, is_server: bool) -> Iterator[tuple[str, str, object]]:
     """Yield each key of ``cluster.toml`` with Consul's key and the value. Defaults are omitted."""
-    for key in (*_SERVER_RATES, "limits.rpc_rate"):
+    for key in _SERVER_RATES:
         if parsed.values.get(key, -1) >= 0:
             yield "request_limits." + key.rpartition(".")[2], key, parsed.values[key]
+    if parsed.values.get(_RPC_RATE, 0) > 0:  # as in Consul, 0 means no limit
+        yield "request_limits.rpc_rate", _RPC_RATE, parsed.values[_RPC_RATE]
     if parsed.integer(_BURST) > 0:
         yield "request_limits.rpc_max_burst", _BURST, parsed.integer(_BURST)
 

@@ -7,7 +7,8 @@ from node.config.consul.parsed_config import ParsedConfig
 _SETTINGS = {"https": "node.https_tls_min_version", "grpc": "node.grpc_tls_min_version"}
 _PORTS = {"https": "ports.https", "grpc": "ports.grpc_tls"}
 _TLS_1_3 = ("TLSv1_3", "tls13")
-_LOWER_VERSIONS = ("TLS_AUTO", "TLSv1_0", "TLSv1_1", "TLSv1_2", "tls10", "tls11", "tls12")
+_OBSOLETE_VERSIONS = ("TLSv1_0", "TLSv1_1", "tls10", "tls11")
+_LOWER_VERSIONS = ("TLS_AUTO", "TLSv1_2", "tls12", *_OBSOLETE_VERSIONS)
 _ALGORITHMS = ("tls_cipher_suites", "tls_ecdh_curves")
 _UNUSED = "the listeners require TLS 1.3, with OpenSSL's default cipher suites and curves"
 
@@ -24,6 +25,8 @@ def read_tls_versions(parsed: ParsedConfig) -> Iterator[tuple[str, str, str]]:
         allow_tls_1_2.add(listener)
         if version not in _LOWER_VERSIONS:
             parsed.add_error(key, f"must be TLSv1_2 or TLSv1_3, not {version!r}")
+        elif version in _OBSOLETE_VERSIONS and parsed.integer(_PORTS[listener]) > 0:
+            parsed.ignore(key, f"{_PORTS[listener]} requires at least TLS 1.2")
     for name in _ALGORITHMS:
         _check_algorithms(parsed, name, allow_tls_1_2)
 

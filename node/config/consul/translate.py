@@ -28,6 +28,7 @@ from node.config.settings import (
     SERVER,
     VALUE_BYTES_MAX,
     Limits,
+    Liveness,
     is_loopback,
     name_problem,
 )
@@ -200,6 +201,8 @@ class _Translation:
         number = self._parsed.seconds(name, "0s") if key.kind == "duration" else value
         if name in _UNBOUNDED and number <= 0:
             return key.bounds[1]
+        if name == "reconnect_timeout" and number == 0:  # as in Consul
+            return format_duration(Liveness().deregister_after_s)
         if (nearest := min(max(number, key.bounds[0]), key.bounds[1])) == number:
             return value
         used = format_duration(nearest) if key.kind == "duration" else nearest
@@ -335,6 +338,8 @@ class _Translation:
             self._warnings.append(
                 f"addresses.http: only the first Unix socket is served, and not {', '.join(unused)}"
             )
+        if sockets and self._parsed.integer("ports.http") < 0:
+            self._warnings.append("ports.http = -1 does not close the Unix socket: remove it from addresses.http")
         port = 0 if sockets and not addresses else self._port("http", 8500)
         self._set("node.http_port", "ports.http", port)
         if not port:
@@ -585,6 +590,8 @@ class _Translation:
         if parsed.text("acl.down_policy") == "deny":
             ttl = format_duration(max(parsed.seconds("acl.token_ttl", "30s"), 1.0))
             self._set("cluster.acl_deny_offline_after", "acl.token_ttl", ttl)
+        if self._server and parsed.is_set(key := "acl.tokens.config_file_service_registration"):
+            parsed.notes.setdefault("a server registers its own services without a token", []).append(key)
         intention_policy = parsed.text("default_intention_policy", policy if enabled else "allow")
         self._set("cluster.default_intention_policy", "default_intention_policy", intention_policy)
 

@@ -8,7 +8,7 @@ import pytest
 from node.config.consul.keys import KEYS, RULES
 from node.config.consul.this_host import this_host
 from node.config.consul.translate import InvalidConsulConfig, translate
-from tests.support.consul.agent_files import agent_of
+from tests.support.consul.agent_files import agent_of, loaded
 
 FILES = {"cert_file": "/c.pem", "key_file": "/k.pem", "ca_file": "/ca.pem"}
 
@@ -37,6 +37,8 @@ FILES = {"cert_file": "/c.pem", "key_file": "/k.pem", "ca_file": "/ca.pem"}
         ({"enable_debug": True}, "enable_debug"),
         ({"performance": {"rpc_hold_timeout": "30s"}}, "performance.rpc_hold_timeout"),
         ({"limits": {"grpc_max_conns_per_client": 500}}, "limits.grpc_max_conns_per_client"),
+        ({"tls_min_version": "tls11", "ports": {"https": 8501}}, "tls.defaults.tls_min_version"),
+        ({"telemetry": {"prometheus_retention_time": "0s"}}, "telemetry.prometheus_retention_time"),
         ({"default_query_time": "300"}, "default_query_time"),
         ({"http_config": {"read_header_timeout": "0s"}}, "http_config.read_header_timeout"),
         ({"dns_config": {"recursor_strategy": "fastest"}}, "dns_config.recursor_strategy"),
@@ -47,6 +49,7 @@ def test_a_setting_without_effect_gets_a_warning(config: dict[str, Any], key: st
     assert warning.startswith(f"{key} has no effect: ")
 
 
+SOCKET = {"addresses": {"http": "unix:///a"}}
 SERVER = {"server": True, "bootstrap": True, "data_dir": "data", "bind_addr": "127.0.0.1"}
 
 
@@ -59,6 +62,7 @@ SERVER = {"server": True, "bootstrap": True, "data_dir": "data", "bind_addr": "1
         ({"session_ttl_min": "1s"}, {"session_ttl_min": "10000ms"}, "set it on the client agents too"),
         ({"default_query_time": "50s"}, {"default_query_time": "5m"}, "set it on the client agents too"),
         ({"addresses": {"http": "unix:///a unix:///b"}}, {"addresses": {"http": "unix:///a"}}, "not unix:///b"),
+        (SOCKET | {"ports": {"http": -1}}, SOCKET, "does not close the Unix socket"),
         ({"limits": {"http_max_conns_per_client": 5}}, {"limits": {"http_max_conns_per_client": 500}}, "loopback"),
         ({"gossip_lan": {"probe_timeout": "3s"}}, {"gossip_lan": {"probe_timeout": "0.5s"}}, "liveness.node_ttl"),
     ],
@@ -69,6 +73,12 @@ def test_only_a_value_that_consul_treats_differently_gets_a_warning(
     (warning,) = agent_of(SERVER, differs).warnings
     assert text in warning
     assert agent_of(SERVER, same).warnings == ()
+
+
+def test_zero_means_what_it_means_in_consul() -> None:
+    zeros = loaded(agent_of(SERVER, {"reconnect_timeout": "0s", "limits": {"rpc_rate": 0}}))
+    defaults = loaded(agent_of(SERVER))
+    assert (zeros.liveness, zeros.request_limits) == (defaults.liveness, defaults.request_limits)
 
 
 def test_certificates_in_a_subdirectory_of_ca_path_get_a_warning(tmp_path: Path) -> None:
