@@ -116,7 +116,9 @@ def test_syslog_lines_have_the_programs_name(tmp_path: Path, name: str, source: 
     elif source == "flags":
         flags = ["-dev", "-syslog", *(f"-{kind}-port={port}" for kind, port in ports().items())]
     else:
-        (tmp_path / source).write_text(json.dumps({"enable_syslog": True, "ports": ports()}))
+        (tmp_path / source).write_text(
+            json.dumps({"enable_syslog": True, "syslog_facility": "LOCAL3", "ports": ports()})
+        )
         flags = ["-dev", "-config-file", str(tmp_path / source)]
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as daemon:
         daemon.bind(str(tmp_path / "syslog"))
@@ -125,5 +127,7 @@ def test_syslog_lines_have_the_programs_name(tmp_path: Path, name: str, source: 
             line = ""
             while "ready: " not in line:
                 line = daemon.recv(65536).decode()
-                assert re.match(rf"<\d+>{tag}\[{process.process.pid}\]: time=", line)
+                priority = re.match(rf"<(\d+)>{tag}\[{process.process.pid}\]: time=", line)
+                assert priority
+                assert int(priority[1]) // 8 == (16 if source in ("cluster.toml", "flags") else 19)  # LOCAL0, LOCAL3
             daemon.close()
