@@ -68,6 +68,7 @@ class GrowingSite:
         self._hosts = services // 2
         self._directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         self.nodes = stack.enter_context(Site(self._directory, agents=1, servers=1))
+        self.nodes.serves_prometheus = True
         self.nodes.start(program, program)
         (self.server,) = self.nodes.servers
         (self.agent,) = self.nodes.agents

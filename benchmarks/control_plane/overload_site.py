@@ -73,6 +73,8 @@ class Site(ExitStack):
         self.dns_port = self._ports["dns"]
         self.pids: dict[Api, int] = {}
         self._follower_numbers = count(100)
+        self.serves_prometheus = False
+        """Set it before `start`. Consul needs it, and then does more for each metric."""
         self.policy = ""
         """The ID of the policy that may read everything, and use sessions."""
         self.readers: list[str] = []
@@ -154,6 +156,7 @@ class Site(ExitStack):
             "primary_datacenter": "dc1",
             "connect": {"enabled": True},
             "performance": {"raft_multiplier": 1},
+            "telemetry": {"prometheus_retention_time": "60s"} if self.serves_prometheus else {},
             "limits": {"http_max_conns_per_client": 10_000},
             "acl": {"enabled": True, "default_policy": "deny", "tokens": tokens},
             **role,

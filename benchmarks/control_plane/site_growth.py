@@ -7,7 +7,7 @@ tokens that can read only its own data and the nodes. Two sidecars run. The larg
 one server and one agent, and CPU time is that of both. Consul runs only the operations that it has.
 
 After each change of a list, ten services' tokens read it from the server, or from the agent. A restart follows
-``kill -9``.
+``kill -9``. It is shorter once the server has been idle for ten seconds, and has taken a snapshot.
 """
 
 import argparse
@@ -84,6 +84,18 @@ def _register(site: GrowingSite) -> turns.Turn:
         for number in range(REPETITIONS):
             row = {"ID": "job", "Service": f"job-{number}", "Port": 1000 + next(site.numbers)}
             site.server.call("catalog/register", host(number) | {"Service": row})
+
+    return _turn(site, register, REPETITIONS)
+
+
+def _register_check(site: GrowingSite) -> turns.Turn:
+    """Change checks one after another, after a cached read of all checks. That read does not count."""
+    _get(site, site.server, "health/state/any?cached", [site.server.token])
+
+    def register() -> None:
+        for number in range(REPETITIONS):
+            row = {"CheckID": "job", "Name": "job", "Status": "passing", "Output": str(next(site.numbers))}
+            site.server.call("catalog/register", host(number) | {"Check": row})
 
     return _turn(site, register, REPETITIONS)
 
@@ -176,8 +188,10 @@ IN_CONSUL: dict[str, Operation] = {
     "agent-intentions": _narrow("connect/intentions", at_agent=True),
     "agent-checks": _narrow("health/state/any", at_agent=True),
     "metrics": _privileged("agent/metrics", REPETITIONS),
+    "prometheus": _privileged("agent/metrics?format=prometheus", REPETITIONS),
     "tokens": _privileged("acl/tokens", 3),
     "register": _register,
+    "register-check": _register_check,
 }
 ONLY_IN_LICTOR: dict[str, Operation] = {
     "history": lambda site: _get(site, site.agent, "history", site.tokens[:1]),
