@@ -11,6 +11,7 @@ from node.backend.interface import QueryResult
 from node.backend.protocol.enforcement_rpcs import GetEnforcement, Subject
 from node.errors import Unsupported
 from node.observability.diagnosis.collector import Collector, focus, mesh
+from node.observability.traffic.snapshot import decode_traffic
 from node.observability.traffic.view import MeshView
 from node.server.enforcement.scope import Scope
 from tests.support.api.http_api import Node, SigningBackend, TestCa, serving
@@ -109,7 +110,10 @@ async def fill(node: Node, draw: random.Random, traffic: dict[str, list[Any]]) -
         if has_sidecar:
             traffic["Sidecars"].append(report_of(name, upstreams))
             pairs += [(name, other) for other in upstreams]
-    for source, destination in draw.sample(pairs, 4):
+    denied, *failing = draw.sample(pairs, draw.randint(1, 5))
+    refusal = {"RefusalsPerSecond": 2.0, "LastRefusal": LONG_AGO, "RefusedBy": {"Kind": "denied", "Text": "denied"}}
+    traffic["Pairs"].append({"Source": denied[0], "Destination": denied[1], **refusal})
+    for source, destination in failing:
         rates = {"CallsPerSecond": 5.0, "ErrorsPerSecond": 5.0, "LastCall": LONG_AGO, "LastError": LONG_AGO}
         failure = {"FailedBy": "status 503", "FailureReason": "server-error"}
         traffic["Pairs"].append({"Source": source, "Destination": destination, **rates, **failure})
@@ -146,6 +150,14 @@ async def test_the_answers_are_those_of_the_whole_mesh(
             mesh, "read_focus", lambda collector, _, reports: focus.read_focus(collector, focus.WHOLE_MESH, reports)
         )
         assert await answers() == focused
+
+
+def test_only_the_calls_and_upstreams_of_examined_services_remain() -> None:
+    pairs = [{"Source": source, "Destination": end} for source, end in (("a", "API"), ("a", "b"), ("api@dc2", "b"))]
+    whole = decode_traffic({"Pairs": pairs, "Sidecars": [report_of("a", ["api", "b"]), report_of("api", ["b"])]})
+    part = focus.within_focus(whole, {"api"})
+    assert part.pairs == whole.pairs[::2]
+    assert [[item.service for item in proxy.needs.upstreams] for proxy in part.proxies] == [["api"], ["b"]]
 
 
 async def test_unrelated_services_add_no_rows(tmp_path: Path, traffic: dict[str, list[Any]]) -> None:

@@ -1,17 +1,20 @@
 """Chooses the services whose entries and intentions a question about a few services needs.
 
 Those are the services that it names, and all to which their calls may be routed. Failures spread from one service to
-the next, so any service with failing calls is included too, with its upstreams. The reports and the failing checks
-are always those of the whole mesh.
+the next, so any service with failing calls is included too, with its upstreams. The proxies and the failing checks
+are always those of the whole mesh, because a host's problem may show at any service.
 """
 
 from collections.abc import Iterable, Iterator, Sequence, Set
+from functools import cache
 from typing import NamedTuple
+
+from msgspec.structs import replace
 
 from node.backend.selection.gateways import entries_with_indexes
 from node.observability.diagnosis.collector import Collector
 from node.observability.diagnosis.declared import Key
-from node.observability.traffic.snapshot import Traffic
+from node.observability.traffic.snapshot import ProxyState, Traffic
 from raftstate.entries.affected import REFERRING_KINDS, Entries, references_in
 from raftstate.entries.extensions import external_authz_among
 from raftstate.entries.gateway_routes import ROUTE_KINDS
@@ -50,6 +53,30 @@ async def read_focus(collector: Collector, question: Question, traffic: Traffic)
         if not any(_is_gateway(name, focus.entries, traffic) for name in question.services):
             return focus
     return Focus(None, *await entries_with_indexes(collector.backend))
+
+
+def within_focus(traffic: Traffic, names: Set[str] | None) -> Traffic:
+    """Return the traffic without the working calls and upstreams between services that are not examined."""
+    if names is None:
+        return traffic
+
+    @cache
+    def is_examined(name: str) -> bool:
+        return not names.isdisjoint(_local([name]))
+
+    def trimmed(proxy: ProxyState) -> ProxyState:
+        needs = proxy.needs
+        if proxy.kind or needs.config_errors or not needs.upstreams or is_examined(proxy.service):
+            return proxy
+        upstreams = tuple(item for item in needs.upstreams if is_examined(item.service))
+        return replace(proxy, dependencies=replace(needs, upstreams=upstreams))
+
+    pairs = (
+        pair
+        for pair in traffic.pairs
+        if pair.refusals_per_second or is_examined(pair.source) or is_examined(pair.destination)
+    )
+    return replace(traffic, pairs=tuple(pairs), proxies=tuple(map(trimmed, traffic.proxies)))
 
 
 def _is_gateway(name: str, entries: Entries, traffic: Traffic) -> bool:
