@@ -13,7 +13,7 @@ import time
 from cli.api.client import Api
 from cli.errors import NotEnforced, Rejected, UserFacingError
 from cli.terminal.flags import Args, Flag, duration
-from cli.terminal.output import called_as_consul, echo, name_list, note, one_line
+from cli.terminal.output import NAMES_SHOWN_MAX, called_as_consul, echo, name_list, note, one_line
 from cli.terminal.progress import Progress
 from node.api.desired_state.narrowing import ALL, Scope
 from raftstate.model.values.address import without_password
@@ -126,7 +126,9 @@ def print_report(args: Args, scope: Scope, report: EnforcementReport) -> None:
         raise NotEnforced("\n".join(lines))
     for problem in problems:
         lead = "applied, but denied calls still pass" if problem["State"] == "lenient" else "cannot confirm"
-        note(f"Warning: {lead}: {_describe(problem)}")
+        note(f"Warning: {lead}: {_describe(problem, NAMES_SHOWN_MAX)}")
+    if any(len({proxy["Node"] for proxy in problem["Proxies"]}) > NAMES_SHOWN_MAX for problem in problems):
+        note(f"To list all hosts: {repetition(args, scope, '-json')}")
     if problems and count:
         note(f"Confirmed by {_proxies(count, 'other ')}")
     if any(problem["State"] == "down" for problem in problems):
@@ -137,22 +139,24 @@ def _proxies(count: int, adjective: str = "") -> str:
     return f"{count:,} {adjective}{'proxy' if count == 1 else 'proxies'}"
 
 
-def _describe(problem: EnforcementProblem) -> str:
-    """Name each host, with its proxies."""
+def _describe(problem: EnforcementProblem, hosts_max: int | None = None) -> str:
+    """Name the hosts, with their proxies."""
     by_node: dict[str, list[str]] = {}
     for proxy in problem["Proxies"]:
         by_node.setdefault(proxy["Node"], []).append(proxy["ID"])
-    places = [f"{node} ({name_list(ids)})" for node, ids in by_node.items()]
-    if hidden := problem["Count"] - len(problem["Proxies"]):
-        places.append(_proxies(hidden, "more " if places else "hidden "))
+    shown = list(by_node.items())[:hosts_max]
+    places = [f"{node} ({name_list(ids)})" for node, ids in shown]
+    if others := problem["Count"] - sum(len(ids) for _, ids in shown):
+        places.append(_proxies(others, "more " if places else "hidden "))
     datacenter = f"datacenter {problem['Datacenter']}" if problem["Datacenter"] else ""
     where = " in ".join(filter(None, (", ".join(places), datacenter)))
     return one_line(": ".join(filter(None, (where, problem["Message"]))))
 
 
-def repetition(args: Args, scope: Scope) -> str:
+def repetition(args: Args, scope: Scope, *flags: str) -> str:
     """Return the command that repeats the wait, for the same agent and datacenter."""
-    words = ["lictor", "intentions", "confirm", *(f"-{name}" for name in sorted(scope.subjects - {"intentions"}))]
+    words = ["lictor", "intentions", "confirm", *flags]
+    words += [f"-{name}" for name in sorted(scope.subjects - {"intentions"})]
     for name in sorted(scope.instances):
         words += ["-instance", name]
     for flag in ("http-addr", "datacenter", "token-file"):
