@@ -124,8 +124,9 @@ def _with_endings(items: list[_Item], before: list[_Item], depth: int) -> tuple[
     if is_own and last.branches and last.quantifier in ("", "?") and depth < NESTING_MAX:
         branches = [*last.branches, []] if last.quantifier else last.branches
         inner = _joined([_with_endings(branch, context[:-1], depth + 1) for branch in branches])
-        if is_in_directory and not all(branches):
-            return _text(items[:-2]), ("", _SUFFIX, f"/{last.written}{inner})")
+        if is_in_directory and _may_be_empty(last):
+            suffixes = () if _excludes_dots(last) else (_SUFFIX,)
+            return _text(items[:-2]), ("", *suffixes, f"/{last.written}{inner})")
         return f"{_text(items[:-1])}{last.written}{inner})", _NO_ENDING
     if _is_slash(last) and last.quantifier in ("", "?"):
         if not is_own or not context[1:] or _has_any_depth(context[:-1]):
@@ -135,11 +136,13 @@ def _with_endings(items: list[_Item], before: list[_Item], depth: int) -> tuple[
     if _decides_slash(context):
         return _text(items), _NO_ENDING
     endings = _SLASH if _excludes_dots(last) else _SLASH_OR_SUFFIX
-    if is_own and last.quantifier == "*" and not last.branches and context[1:] and _is_slash(context[-2]):
+    if is_own and last.quantifier in ("*", "*?") and not last.branches and context[1:] and _is_slash(context[-2]):
         names = tuple(f"{last.text}+{ending}" for ending in endings)  # /.env has no suffix
         if is_in_directory:
             return _text(items[:-2]), (*endings, *(f"/{name}" for name in names))
         return _text(items[:-1]), ("", *names)
+    if is_in_directory and _may_be_empty(last):
+        return _text(items[:-2]), (*endings, *(_text(items[-2:]) + ending for ending in endings))
     return _text(items), endings
 
 
@@ -148,6 +151,10 @@ def _follows_directory(items: list[_Item], context: list[_Item]) -> bool:
     if len(context) < 3 or len(items) < 2 or items[-2] is not context[-2]:
         return False
     return _is_slash(items[-2]) and not items[-2].quantifier and _ends_literally(context[-3])
+
+
+def _may_be_empty(item: _Item) -> bool:
+    return compile_regex(item.text + item.quantifier).fullmatch("") is not None
 
 
 def _is_empty(item: _Item) -> bool:
