@@ -327,7 +327,8 @@ def health_state(store: Store, state: str = "any") -> ReadResult:
     runs = [block.rows for block in store.checks.order.between()]
     if state == "any":
         return store.result(Scan(lambda: runs, runs), watch)
-    return store.result(Scan(lambda: ([row for row in run if row.status == state] for run in runs)), watch)
+    inputs = runs if 2 * len(checks) > len(store.checks.rows) else None
+    return store.result(Scan(lambda: ([row for row in run if row.status == state] for run in runs), inputs), watch)
 
 
 def _checks_in_state(store: Store, state: str) -> tuple[dict[CheckKey, Check], WatchKey]:

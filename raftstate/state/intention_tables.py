@@ -55,6 +55,8 @@ class Intentions(Table[IntentionKey, Intention]):
         """The intentions with permissions or a JWT, by their destination service in lower case."""
         self.listing: tuple[Intention, ...] | None = None
         """The cached result of ``intentions.list``, until a row changes."""
+        self.entries: tuple[object, list[dict[str, Any]]] | None = None
+        """The cached list of ``service-intentions`` entries, after the version of all else that it depends on."""
 
     @override
     def digest_input(self, key: IntentionKey, row: Intention) -> Any:
@@ -73,6 +75,7 @@ class Intentions(Table[IntentionKey, Intention]):
     def reindex(self, key: IntentionKey, old: Intention | None, new: Intention | None) -> None:
         super().reindex(key, old, new)
         self.listing = None
+        self.entries = None
         if old is not None:
             self.by_id.pop(old.id, None)
         if new is not None:

@@ -23,19 +23,21 @@ class Scan:
         self.inputs = inputs
         """All the data that it reads, if that is quick to compare. A query's scans of equal data have equal rows.
 
-        The result keeps them in memory, so they must not be larger than it.
+        The result keeps them in memory, so they must not be much larger than it.
         """
 
     def __iter__(self) -> Iterator[Any]:
         return chain.from_iterable(self.batches())
 
 
-def scan_of(items: Sequence[Any], build: Callable[[Any], Sequence[Any]]) -> Iterable[Any]:
+def scan_of(
+    items: Sequence[Any], build: Callable[[Any], Sequence[Any]], inputs: Sequence[Any] | None = None
+) -> Iterable[Any]:
     """Return the rows that ``build`` makes of immutable items: now if there are few, and otherwise as a `Scan`."""
     if len(items) <= SMALL_ROWS_MAX:
         return build(items)
     starts = range(0, len(items), SMALL_ROWS_MAX)
-    return Scan(lambda: (build(items[start : start + SMALL_ROWS_MAX]) for start in starts))
+    return Scan(lambda: (build(items[start : start + SMALL_ROWS_MAX]) for start in starts), inputs)
 
 
 class ReadResult(msgspec.Struct, frozen=True):

@@ -213,6 +213,11 @@ def get(store: Store, name: str) -> ReadResult:
 
 def list_all(store: Store) -> ReadResult:
     """An entry for each destination service."""
-    names = {key[3] for key in store.intentions.rows if not key[2]}.union(store.of(EntryJwts).rows)
-    entries = (_entry_response(store, name) for name in sorted(names))
-    return store.result([entry for entry in entries if entry is not None], ("intentions",))
+    table = store.intentions
+    own_fields = store.of(EntryJwts).rows
+    version = (store.changed_at(("intentions",)), rules_of(store), list(own_fields.values()))
+    if table.entries is None or table.entries[0] != version:  # a thousand take 20 ms, and few writes affect them
+        names = {key[3] for key in table.rows if not key[2]}.union(own_fields)
+        entries = (_entry_response(store, name) for name in sorted(names))
+        table.entries = version, [entry for entry in entries if entry is not None]
+    return store.result(list(table.entries[1]), ("intentions",))

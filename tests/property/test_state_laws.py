@@ -152,6 +152,20 @@ def test_indexes_grow_watchers_wake_exactly_and_the_reference_model_agrees(log: 
 
 
 @FEW
+@given(LOGS, st.booleans())
+def test_the_cached_lists_of_intentions_are_never_stale(log: list[c.Command], small: bool) -> None:
+    queries = (("intentions.list", {}), ("config.list", {"kind": "service-intentions"}))
+    with small_bounds(small):
+        state = StateMachine()
+        for number, command in enumerate(encoded(log)):
+            state.apply(number + 1, command)
+            cached = [run_query(state.store, *query) for query in queries]
+            state.store.intentions.listing = None
+            state.store.intentions.entries = None
+            assert cached == [run_query(state.store, *query) for query in queries]
+
+
+@FEW
 @given(LOGS, st.integers(1, 5))
 def test_applying_a_delta_to_an_old_result_gives_the_new_one(log: list[c.Command], every: int) -> None:
     state = StateMachine()

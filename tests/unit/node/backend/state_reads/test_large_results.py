@@ -5,13 +5,14 @@ import random
 
 import pytest
 
+from node.backend.fairness import pages
 from node.backend.fairness.pages import PagedRows, paginate
 from node.backend.state_reads import large_results
 from node.backend.state_reads.large_results import LargeResults, Version
 from raftstate.model.rows.catalog import Check, Node, ServiceInstance
 from raftstate.model.rows.intention import Intention
 from raftstate.model.rows.kv import group_keys
-from raftstate.state import catalog_queries, ordered_rows
+from raftstate.state import catalog_queries, ordered_rows, service_intentions
 from raftstate.state import commands as c
 from raftstate.state.result import Scan, scan_of
 from tests.support.api.local_backend import LocalBackend
@@ -75,21 +76,36 @@ async def test_a_scan_of_the_catalog_is_unaffected_by_later_writes(
     await backend.close()
 
 
-@pytest.mark.parametrize("query", ["kv.list", "kv.keys", "health.state", "intentions.list"])
-async def test_a_list_follows_its_rows_and_survives_other_writes(monkeypatch: pytest.MonkeyPatch, query: str) -> None:
+@pytest.mark.parametrize(
+    ("query", "params"),
+    [
+        ("kv.list", {"prefix": "app/"}),
+        ("kv.keys", {"prefix": "app/"}),
+        ("health.state", {}),
+        ("health.state", {"state": "critical"}),
+        ("intentions.list", {}),
+        ("config.list", {"kind": "service-defaults"}),
+        ("config.list", {"kind": "service-intentions"}),
+    ],
+)
+async def test_a_list_follows_its_rows_and_survives_other_writes(
+    monkeypatch: pytest.MonkeyPatch, query: str, params: dict[str, str]
+) -> None:
     monkeypatch.setattr(catalog_queries, "SORTED_CHECKS_MAX", 10)
     monkeypatch.setattr(ordered_rows, "BLOCK_ROWS_MAX", 16)
     backend = LocalBackend()
-    params = {"prefix": "app/"} if query.startswith("kv.") else {}
+    has_intentions = query == "intentions.list" or params.get("kind") == "service-intentions"
 
     async def write(name: str, text: str) -> None:
         command: c.Command = c.KVSet(f"app/{name}", text.encode())
         if query == "health.state":
             check = Check(node="n1", check_id=name, name=name, output=text)
             command = c.CatalogRegister(Node("n1", "10.0.0.1"), None, (check,))
-        elif query == "intentions.list":
-            row = Intention(id=name, source_name=name, destination_name="db", action="allow", description=text)
+        elif has_intentions:
+            row = Intention(id=name, source_name="web", destination_name=name, action="allow", description=text)
             command = c.UpsertIntention(row)
+        elif query == "config.list":
+            command = c.SetConfigEntry("service-defaults", name, {"Meta": {"text": text}})
         (await backend.apply(command)).unwrap()
 
     async def read() -> PagedRows:
@@ -100,7 +116,11 @@ async def test_a_list_follows_its_rows_and_survives_other_writes(monkeypatch: py
     for count, name in ((140, "n070"), (141, "n070a"), (142, "a"), (143, "z")):
         before = await read()
         await backend.apply(c.KVSet("other", name.encode()))
-        assert await read() is before
+        with monkeypatch.context() as patch:  # no row is built or compared again
+            patch.delattr(service_intentions, "_entry_response")
+            if not has_intentions:
+                patch.delattr(pages, "_is_unchanged")
+            assert await read() is before
         await write(name, "new")
         after = await read()
         assert (len(after), after) == (count, backend.reads.query(query, params).value)
