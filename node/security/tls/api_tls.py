@@ -56,7 +56,8 @@ class ApiTls:
     def change(self, settings: TlsSettings) -> None:
         """Use other settings, and close the connections of clients whose CA they lack. Raises SSLError."""
         before = self._settings
-        settings = replace(settings, pair=settings.pair or before.pair)
+        if settings.pair is None or _chain_of(settings.pair) == _chain_of(before.pair):
+            settings = replace(settings, pair=before.pair)
         if settings == before:
             return
         self._context = settings.context()
@@ -91,6 +92,11 @@ class ApiTls:
         chain = set(map(_identity, tls.get_verified_chain()))
         chain = chain or self._chains.get(_digest(tls.getpeercert(binary_form=True) or b""), cas)
         return not chain.isdisjoint(cas)
+
+
+def _chain_of(pair: KeyPair | None) -> str:
+    """Return what clients see of a pair. A renewed one is saved as one file, so it differs when it is read again."""
+    return pem.certificates(pair.certificate) if pair is not None else ""
 
 
 def _tls_of(transport: asyncio.Transport) -> ssl.SSLObject | None:

@@ -72,3 +72,12 @@ async def test_a_connection_is_closed_only_if_a_ca_of_its_chain_is_gone(
         assert accepted.transport is not None
         assert accepted.transport.is_closing() == is_closed
         accepted.transport.abort()
+
+
+def test_a_renewed_pair_is_no_change_when_it_is_read_from_its_one_file() -> None:
+    tls = ApiTls(TlsSettings("1.2", None, b""), list)
+    pair = pair_from(ROOT)
+    tls.present(pair)
+    before = tls.settings
+    tls.change(replace(before, pair=KeyPair(pair.key + pair.certificate, pair.key + pair.certificate)))
+    assert tls.settings is before
