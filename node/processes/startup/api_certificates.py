@@ -2,14 +2,19 @@
 
 import asyncio
 import importlib
+import logging
 from types import ModuleType
 
 from node.agent.host import Host
 from node.api.envoy.install import XdsPorts
 from node.api.http.install import HttpApi
 from node.config.settings import NodeConfig
+from node.errors import PkiError
 from node.jobs import AgentJob
 from node.security.tls.https import TlsSettings, grpc_settings, https_settings
+from raftstate.model.values.input_warnings import warn
+
+log = logging.getLogger("lictor.certificates")
 
 
 def install(host: Host, http: HttpApi, xds: XdsPorts) -> ApiCertificates:
@@ -47,19 +52,36 @@ class ApiCertificates:
         else:
             await self._renewal.renew_certificate(host.config, node, host.backend, self._http.tls)
 
-    async def reload(self, node: NodeConfig) -> list[str]:
+    async def reload(self, node: NodeConfig, wanted: NodeConfig) -> list[str]:
         """Read their files again, and return the keys of those that have changed.
 
-        Raises PkiError, in which case nothing has changed.
+        ``wanted`` is what a restart would use. Raises PkiError, in which case nothing has changed.
         """
         uses = (("https", https_settings, self._http.tls), ("grpc_tls", grpc_settings, self._xds.tls))
-        loaded = [(name, await asyncio.to_thread(read, node), tls) for name, read, tls in uses if tls is not None]
+        loaded = []
+        for name, read, tls in uses:
+            if tls is None:
+                continue
+            try:
+                loaded.append((name, await asyncio.to_thread(read, node), tls))
+            except PkiError as error:
+                if not _drops_a_file(name, node, wanted):
+                    raise
+                text = f"{name}_port keeps its certificate and client CAs until the restart: {error}"
+                log.warning("%s", text)
+                warn(text)
         changed = []
         for name, settings, tls in loaded:
             before = tls.settings
             tls.change(settings)
             changed += [f"nodes.{node.name}.{name}_{key}" for key in _changed_files(before, tls.settings)]
         return changed
+
+
+def _drops_a_file(listener: str, node: NodeConfig, wanted: NodeConfig) -> bool:
+    """Whether the listener uses a file that is no longer named, which the operator may thus have deleted."""
+    keys = (f"{listener}_cert_file", f"{listener}_client_ca_file")
+    return any(getattr(node, key) and not getattr(wanted, key) for key in keys)
 
 
 def _changed_files(before: TlsSettings, after: TlsSettings) -> list[str]:

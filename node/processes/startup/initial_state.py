@@ -3,7 +3,7 @@
 import asyncio
 import logging
 import uuid
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import AbstractContextManager
 from typing import Any
 
@@ -24,6 +24,7 @@ from node.errors import NodeError
 from node.multicluster.replication.roles import effective_state
 from node.processes.startup.configured import log_and_warn, run_or_log
 from node.server.lineage.stored import decode_record
+from raftstate.clock import boot_clock, utc_now
 from raftstate.model.levels import NO_LEVEL
 from raftstate.model.rows.autopilot import AutopilotConfig
 from raftstate.model.rows.certificates import CARoots
@@ -38,6 +39,8 @@ log = logging.getLogger("lictor.configuration")
 
 ENTRIES = "config_entries.bootstrap"
 SERVERS_WAIT_S = 60.0
+CLOCK_SKEW_S = 60.0
+"""How far the clock of a new cluster's leader may be ahead of this server's."""
 
 Entry = Mapping[str, Any]
 
@@ -46,13 +49,25 @@ class InitialState:
     """One server's writes, at its start and at each reload."""
 
     def __init__(self, backend: Backend, datacenter: str, started_at: float) -> None:
-        """``started_at``: when this server has started, in seconds since the epoch."""
+        """``started_at``: when this server has started, by `boot_clock`."""
         self._backend = backend
         self._datacenter = datacenter
         self._started_at = started_at
         self._lock = asyncio.Lock()
         self._handled: set[bytes] = set()
         """The file's entries that the cluster has had since the start, as JSON."""
+        self._expected: set[bytes] | None = None
+        """The file's entries at the last reload, as JSON."""
+
+    def expect(self, entries: Iterable[Entry]) -> None:
+        """Follow a reloaded file. The writes that still wait for a leader leave out what it no longer has."""
+        self._expected = set(map(_identity, entries))
+        self._handled &= self._expected
+
+    @property
+    def has_unwritten_entries(self) -> bool:
+        """Whether the reloaded file has an entry that this server has not yet written or found."""
+        return bool(self._expected and self._expected - self._handled)
 
     async def write(self, configuration: Definitions) -> None:
         """Write the entries and settings that the cluster lacks."""
@@ -74,7 +89,6 @@ class InitialState:
         """
         changes = Changes((), ())
         async with self._lock:
-            self._handled &= set(map(_identity, configuration.entries))
             with _token_of(configuration):
                 try:
                     entries = await self._entries_to_write(configuration)
@@ -114,7 +128,8 @@ class InitialState:
         if (result := await self._backend.query("replication.state")).raw is not None:
             stored = result.decode(ReplicationState)
         state = effective_state(stored, self._datacenter.lower(), configuration.primary_datacenter.lower())
-        return () if state.is_secondary else configuration.entries
+        entries = () if state.is_secondary else configuration.entries
+        return tuple(entry for entry in entries if self._expected is None or _identity(entry) in self._expected)
 
     async def _write_entries(self, configuration: Definitions) -> None:
         created: list[Entry] = []
@@ -172,7 +187,8 @@ class InitialState:
         except NodeError:
             return False
         value = row.decode(KVEntry).value if row.raw is not None else None
-        return decode_record(value or b"").began_empty_at >= self._started_at
+        age_s = utc_now().timestamp() - decode_record(value or b"").began_empty_at
+        return -CLOCK_SKEW_S <= age_s <= boot_clock() - self._started_at
 
     async def _write(self, command: Command, request_id: str | None = None) -> Any:
         """Apply a command, after the servers of a new cluster have reported whether they support it."""

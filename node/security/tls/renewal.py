@@ -74,7 +74,7 @@ class CertificateRenewal:
         self._announced = ""
         self.version = adopted_trust_version(files, node)
         """Version of the trusted CAs that this node uses."""
-        self._in_use = self._read_certificate()
+        self._in_use = self._read_files()
         self.warning = ""
         self.failure = ""
         """Why the last renewal has failed."""
@@ -90,18 +90,21 @@ class CertificateRenewal:
         """Switch to the certificate that was issued for another node name."""
         self.version = adopted_trust_version(self._files, node)
         self._node = node
-        self._in_use = self._read_certificate()
+        self._in_use = self._read_files()
         self._wake.set()
 
     def is_file_replaced(self) -> bool:
-        """Whether someone else has replaced the certificate, which the node reads when it starts. Blocks on I/O."""
-        return self._read_certificate() != self._in_use
+        """Whether someone else has replaced the certificate, its key or the CAs. Blocks on disk I/O."""
+        if self._has_ca_changed:  # a renewal follows; the nodes of a local cluster share the file of the CAs
+            return False
+        return self._read_files() != self._in_use
 
-    def _read_certificate(self) -> bytes:
+    def _read_files(self) -> list[bytes]:
+        files = self._files
         try:
-            return self._files.cert(self._node).read_bytes()
+            return [path.read_bytes() for path in (files.cert(self._node), files.key(self._node), files.ca)]
         except OSError:
-            return b""
+            return []
 
     def announce(self, version: str) -> None:
         """Record the version of the trusted CAs that the servers announce; empty if they issue no certificates."""
@@ -177,7 +180,7 @@ class CertificateRenewal:
             require_better(reply.certificate, self._files.cert(self._node), utc_now())
         await asyncio.to_thread(certificates.install, self._files, self._node, key, reply.certificate, reply.trusted)
         self.version = adopted_trust_version(self._files, self._node)
-        self._in_use = self._read_certificate()
+        self._in_use = self._read_files()
         self.wrong_datacenter = datacenter_error(self._files, self._node, self._datacenter)
         self._on_renewed()
         log.info("renewed the node's certificate; it expires at %s", f"{self.expires_at:%Y-%m-%d %H:%M} UTC")

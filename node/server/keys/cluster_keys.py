@@ -67,6 +67,7 @@ class ClusterKeys:
     ) -> None:
         self.ring = ring
         self._path = files.cluster_key
+        self._join_key_path = files.join_key
         self._replica = replica
         self._peers = peers
         self._apply = apply
@@ -90,6 +91,14 @@ class ClusterKeys:
                 await asyncio.to_thread(update_private, self._path, data)
                 self.ring.keys = split_keys(data)
         return {"IDs": list(self.ring.keys), "Active": self.ring.active_id}
+
+    def is_file_replaced(self) -> bool:
+        """Whether this server's files have other keys than those in use. Blocks on disk I/O."""
+        try:
+            join_key = self._join_key_path.read_bytes() if exists(self._join_key_path) else b""
+            return split_keys(self._path.read_bytes()) != self.ring.keys or join_key != self._join_key
+        except OSError, ValueError:
+            return True
 
     async def ask_servers(self, request: ChangeServerKeys) -> dict[str, ServerKeys | None]:
         """Send a request to all servers. The result of one that fails is None."""

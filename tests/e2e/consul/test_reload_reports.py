@@ -1,5 +1,7 @@
 """A reload says what it has created, and what needs a restart."""
 
+import os
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -90,3 +92,28 @@ def test_a_reload_of_a_cluster_toml_lists_the_files_and_included_keys_that_need_
         (tmp_path / "more.json").write_text('{"auto_reload_config": true}')
         certificates.issue_node_cert(tmp_path / "lictor-data" / "tls", "one", "server", "dc1")
         assert reload(server.api).need_restart == ["auto_reload_config", "federation.key_file", "cluster.tls_dir"]
+
+
+def test_reloads_that_overlap_report_each_created_entry_once(tmp_path: Path) -> None:
+    server = ReloadingServer(tmp_path, MANAGEMENT)
+    names = [f"web{number}" for number in range(20)]
+    with server.running(entries()), ThreadPoolExecutor() as pool:
+        server.configure(entries(**dict.fromkeys(names, "http")))
+        results = list(pool.map(lambda _: server.reload(), range(4)))
+        assert [result.applied for result in results].count([ENTRIES]) == 1
+        assert not any("leader" in result.warnings or "already has" in result.warnings for result in results)
+        assert server.log.read_text().count(f'msg="{ENTRIES}: created') == len(names)
+
+
+def test_a_reload_lists_the_tls_directory_if_its_ca_or_a_key_was_replaced(tmp_path: Path) -> None:
+    server = ReloadingServer(tmp_path)
+    other = certificates.create_node_ca(tmp_path / "other")
+    with server.running({}):
+        replacements = {"ca.pem": other.ca.read_bytes(), "one-key.pem": other.ca_key.read_bytes()}
+        for name, content in (replacements | {"cluster.key": os.urandom(32)}).items():
+            file = tmp_path / "data" / "tls" / name
+            original = file.read_bytes()
+            file.write_bytes(content)
+            assert server.reload().need_restart == ["cluster.tls_dir"], name
+            file.write_bytes(original)
+            assert server.reload().need_restart == []

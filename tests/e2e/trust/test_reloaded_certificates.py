@@ -170,3 +170,16 @@ def test_auto_reload_config_follows_a_renewed_certificate_and_a_removed_ca(site:
     assert all(client.is_served() for client in leaving)
     site.trust(site.current)
     wait_until(lambda: not any(client.is_served() for client in leaving), PATIENCE_S)
+
+
+def test_a_ca_that_is_no_longer_named_may_be_deleted_before_the_restart(site: Site) -> None:
+    config = site.config()
+    site.start(config)
+    config["tls"]["defaults"] = {"cert_file": str(site.cert_file), "key_file": str(site.key_file)}
+    site.ca_file.unlink()
+    result = site.server.reload(config | {"node_meta": {"rack": "7"}})
+    assert result.applied == ["nodes.one.meta"]
+    assert {f"nodes.one.{name}_client_ca_file" for name in LISTENERS} <= set(result.need_restart)
+    assert "until the restart" in result.warnings
+    assert all(client.is_served() for client in site.clients(site.current))
+    assert not any(client.is_served() for client in site.clients(Authority(site.ca_path / "unknown")))

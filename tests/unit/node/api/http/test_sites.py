@@ -109,10 +109,10 @@ async def test_a_reload_with_an_unreadable_key_changes_nothing(tmp_path: Path) -
         form = (Encoding.PEM, PrivateFormat.PKCS8, BestAvailableEncryption(b"secret"))
         key.write_bytes(load_pem_private_key(good, None).private_bytes(*form))
         with pytest.raises(PkiError, match=r"HTTPS of c: .*c-https-key\.pem is encrypted"):
-            await services.certificates.reload(config.node("c"))
+            await services.certificates.reload(config.node("c"), config.node("c"))
         assert await shown() == before
         pki.issue_https_cert(files.directory, "c")
-        await services.certificates.reload(config.node("c"))
+        await services.certificates.reload(config.node("c"), config.node("c"))
         assert await shown() != before
     finally:
         await services.stop()

@@ -1,16 +1,20 @@
 """Writing a configuration's entries and settings to the cluster."""
 
+import asyncio
 from pathlib import Path
 from typing import Any
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from node.backend.protocol.levels import level_error
 from node.backend.protocol.operator_rpcs import RaiseFeatureLevel
 from node.backend.protocol.wire import encode_command
+from node.config.consul.agent import Definitions
 from node.processes.startup.initial_state import InitialState
 from node.server.backend.admission import Admission
+from node.server.lineage.stored import Record, storing
+from raftstate.clock import boot_clock, utc_now
 from raftstate.model.rows.replication import Primary, ReplicationState
 from raftstate.state.commands import SetReplicationState
 from tests.support.api.http_api import Node, serving
@@ -18,7 +22,7 @@ from tests.support.consul.agent_files import agent_of
 
 
 def initial_state(node: Node) -> InitialState:
-    return InitialState(node.backend, "dc1", started_at=0.0)
+    return InitialState(node.backend, "dc1", started_at=boot_clock() - 10)
 
 
 @pytest.mark.parametrize(
@@ -105,3 +109,48 @@ async def test_an_autopilot_setting_out_of_range_does_not_affect_the_others(
         state = initial_state(node)
         await state.write(configuration)
         assert not (await node.backend.query("operator.autopilot", {})).raw.cleanup_dead_servers
+
+
+def with_entries(*names: str) -> Definitions:
+    return Definitions(entries=tuple({"Kind": "service-defaults", "Name": name} for name in names))
+
+
+@pytest.mark.parametrize(("age_s", "is_new"), [(5, True), (-5, True), (3600, False), (-3600, False)])
+async def test_a_cluster_that_began_in_the_future_is_not_new(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, age_s: int, is_new: bool
+) -> None:
+    async with serving(tmp_path) as node:
+        query = node.backend.query
+
+        async def query_with_a_ca(name: str, *args: Any) -> Any:
+            return Mock() if name == "connect.roots" else await query(name, *args)
+
+        monkeypatch.setattr(node.backend, "query", query_with_a_ca)
+        await node.backend.apply(storing(Record(began_empty_at=utc_now().timestamp() - age_s)))
+        await initial_state(node).write(with_entries("web"))
+        assert ("created service-defaults/web" not in caplog.text) == is_new
+
+
+@pytest.mark.parametrize("writer", ["write", "reload"])
+async def test_an_entry_that_leaves_the_file_while_it_waits_for_a_leader_is_not_written(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, writer: str
+) -> None:
+    async with serving(tmp_path) as node:
+        state, query = initial_state(node), node.backend.query
+        is_waiting, has_leader = asyncio.Event(), asyncio.Event()
+
+        async def query_the_leader(*args: Any) -> Any:
+            is_waiting.set()
+            await has_leader.wait()
+            return await query(*args)
+
+        monkeypatch.setattr(node.backend, "query", query_the_leader)
+        writing = asyncio.create_task(getattr(state, writer)(with_entries("kept", "removed")))
+        await is_waiting.wait()
+        state.expect(with_entries("kept").entries)
+        assert state.has_unwritten_entries
+        has_leader.set()
+        await writing
+        monkeypatch.undo()
+        assert [row["Name"] for row in await node.get("/v1/config/service-defaults")] == ["kept"]
+        assert not state.has_unwritten_entries

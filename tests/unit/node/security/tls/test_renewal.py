@@ -28,3 +28,16 @@ async def test_a_renewal_follows_soon_after_a_fault_of_any_length(error, tmp_pat
         assert renew.called
     assert renew.call_count <= 3
     task.cancel()
+
+
+def test_cas_that_another_node_of_the_directory_has_renewed_need_no_restart(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(module, "adopted_trust_version", lambda *_: "old")
+    monkeypatch.setattr(module, "datacenter_error", lambda *_: None)
+    files = TlsFiles(tmp_path)
+    for path in (files.ca, files.cert("n"), files.key("n")):
+        path.write_text("old")
+    renewal = module.CertificateRenewal(files, "n", AsyncMock(), Mock(), datacenter="dc1", spread_s=5)
+    files.ca.write_text("new")
+    assert renewal.is_file_replaced()
+    renewal.announce("new")
+    assert not renewal.is_file_replaced()
