@@ -29,6 +29,7 @@ from node.multicluster.federation import messages as link_messages
 from node.multicluster.links.messages import WATCH, RemoteRequest, RemoteResult
 from node.multicluster.peering import messages as peering_messages
 from node.multicluster.peering.token import PeeringToken
+from node.observability.history import excerpts, name_index
 from node.observability.history.archive import Manifest
 from node.processes.startup import configured
 from node.security.join_port import discovery
@@ -117,6 +118,8 @@ _FILES: dict[str, Any] = {
     "snapshot state header": snapshot._Header,
     "snapshot state end": snapshot._End,
     "history manifest": Manifest,
+    "history record as it is indexed": name_index._Record,
+    "history record as it is cut": excerpts._Undecoded,
     "observed calls": call_rpcs.RememberedCalls,
     "recovery file": membership.Recovery,
     "rejoin marker": rejoin.Marker,
