@@ -14,11 +14,14 @@ _SERVER_DEFAULTS = {"session_ttl_min": "10s", "default_query_time": "300s"}
 """The keys that Consul's servers apply for all agents, and their defaults."""
 _CONNECTIONS = "limits.http_max_conns_per_client"
 _CONNECTIONS_DEFAULT = 200
+_UDP_ANSWERS_MAX = 8
 
 
 def differences(parsed: ParsedConfig, host: Host, *, dev: bool) -> Iterator[str]:
     """Yield a warning for each such key."""
     yield from _names(parsed)
+    yield from _giving_up(parsed)
+    yield from _special_values(parsed)
     if parsed.boolean("server") and not dev:
         yield from _server_keys(parsed)
     for key in filter(parsed.is_set, parsed.values):
@@ -40,6 +43,23 @@ def _names(parsed: ParsedConfig) -> Iterator[str]:
             f"datacenter keeps its capitals, where Consul would use {name.lower()}. The API and certificates have "
             f"{name}, so spell it that way on all agents"
         )
+
+
+def _giving_up(parsed: ParsedConfig) -> Iterator[str]:
+    if any(parsed.rows("start_join")):
+        yield "start_join keeps trying, where Consul up to 1.14 would exit. Rename it to retry_join"
+    joins_wan = parsed.boolean("server") and any(parsed.rows("retry_join_wan", "start_join_wan"))
+    if joins_wan and parsed.integer("retry_max_wan") > 0:
+        yield "retry_max_wan: a server that gives up logs an error and keeps running, where Consul would exit"
+
+
+def _special_values(parsed: ParsedConfig) -> Iterator[str]:
+    if parsed.is_set("log_file") and parsed.seconds("log_rotate_duration", "24h") == 0:
+        yield "log_rotate_duration: with 0, the log file is never rotated by age, where Consul would use 24h"
+    if parsed.boolean("enable_script_checks") and not parsed.boolean("enable_local_script_checks", True):
+        yield "enable_local_script_checks has no effect: enable_script_checks allows the scripts in files too"
+    if parsed.integer("dns_config.udp_answer_limit") > _UDP_ANSWERS_MAX:
+        yield f"dns_config.udp_answer_limit applies in full, where Consul would send at most {_UDP_ANSWERS_MAX}"
 
 
 def _server_keys(parsed: ParsedConfig) -> Iterator[str]:

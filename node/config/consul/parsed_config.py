@@ -4,7 +4,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from node.config.consul.keys import KEYS, KINDS, OLD_NAMES, OPEN_TABLES, TABLES
+from node.config.consul.keys import CONSUL_DEFAULTS, KEYS, KINDS, OLD_NAMES, OPEN_TABLES, TABLES
 from raftstate.model.values.durations import parse_duration_s
 from raftstate.model.values.suggestions import most_similar
 
@@ -100,8 +100,6 @@ def _warn_of_combinations(parsed: ParsedConfig, flat: Mapping[str, Any]) -> None
             parsed.ignore("acl.default_policy", disabled)
         if parsed.is_set("acl.tokens.initial_management"):
             parsed.ignore("acl.tokens.initial_management", disabled)
-    if flat.get("telemetry.prometheus_retention_time") in ("0", "0s", "0m", "0h"):
-        parsed.ignore("telemetry.prometheus_retention_time", "metrics are always served in Prometheus format too")
     if flat.get("verify_incoming") is True and flat.get("verify_incoming_https") is False:
         parsed.warnings.append(
             "HTTPS does not require client certificates, because verify_incoming_https is false. Up to Consul 1.11, "
@@ -153,9 +151,10 @@ def _store(parsed: ParsedConfig, name: str, value: Any) -> None:
         return
     if key.handling in ("copied", "read", "read in part", "restricting"):
         parsed.values[name] = value
-    if key.handling in ("read in part", "ignored") and not key.is_harmless(value):
+    is_default = name in CONSUL_DEFAULTS and key.is_one_of(value, (CONSUL_DEFAULTS[name],))
+    if key.handling == "not needed" or is_default:
+        parsed.notes.setdefault(key.text, []).append(name)
+    elif key.handling in ("read in part", "ignored") and not key.is_harmless(value):
         parsed.ignore(name, key.text)
     elif key.handling == "unsupported" and not key.is_harmless(value):
         parsed.add_error(name, f"is not supported. Instead: {key.text}")
-    elif key.handling == "not needed":
-        parsed.notes.setdefault(key.text, []).append(name)

@@ -27,6 +27,7 @@ from node.config.settings import (
     COMMAND_BYTES_MAX,
     SERVER,
     VALUE_BYTES_MAX,
+    DnsSettings,
     Limits,
     Liveness,
     is_loopback,
@@ -46,6 +47,11 @@ LOG_LEVELS = {
 TOKEN_CHARS_MIN = 32
 _UNBOUNDED = ("limits.http_max_conns_per_client", "limits.rpc_handshake_timeout")
 """Keys for which 0 or -1 means no limit."""
+_DEFAULTS_FOR_ZERO_S = {
+    "reconnect_timeout": Liveness().deregister_after_s,
+    "dns_config.recursor_timeout": DnsSettings().recursor_timeout_s,
+}
+"""Keys for which 0 means the default, as in Consul."""
 AUTOPILOT_KEYS = {
     "cleanup_dead_servers": ("CleanupDeadServers", 0, 1),
     "max_trailing_logs": ("MaxTrailingLogs", 1, TRAILING_LOGS_MAX),
@@ -201,8 +207,8 @@ class _Translation:
         number = self._parsed.seconds(name, "0s") if key.kind == "duration" else value
         if name in _UNBOUNDED and number <= 0:
             return key.bounds[1]
-        if name == "reconnect_timeout" and number == 0:  # as in Consul
-            return format_duration(Liveness().deregister_after_s)
+        if name in _DEFAULTS_FOR_ZERO_S and number == 0:
+            return format_duration(_DEFAULTS_FOR_ZERO_S[name])
         if (nearest := min(max(number, key.bounds[0]), key.bounds[1])) == number:
             return value
         used = format_duration(nearest) if key.kind == "duration" else nearest

@@ -2,16 +2,20 @@
 
 import os
 import re
+import signal
 import subprocess
+import time
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 
 import pytest
+from dnslib import RCODE
 
 from tests.support.consul.settings.comparison import mismatches
+from tests.support.consul.settings.probes import lookup
 from tests.support.consul.settings.row import Run
-from tests.support.consul.settings.site import Site
+from tests.support.consul.settings.site import ROOT, Site
 from tests.support.consul.settings.table import KEYS, RUNS
 from tests.support.nodes.agent_process import LICTOR, AgentProcess
 from tests.support.nodes.processes import need
@@ -66,3 +70,64 @@ def test_a_server_gives_up_after_retry_max_wan_intervals(site: Site) -> None:
     site.configure(server | {"retry_max_wan": 4, "retry_interval_wan": "200ms"})
     with AgentProcess(site.log, "-config-file", str(site.file), program=site.program):
         wait_until(lambda: re.search("max join WAN retry exhausted|giving up after 4 attempts", site.log.read_text()))
+
+
+ONLY_LICTOR = pytest.mark.parametrize("site", [pytest.param("lictor", marks=pytest.mark.slow)], indirect=True)
+JOINS_A = {"bootstrap": None, "encrypt": KEYS[0], "retry_join": ["127.0.0.1:$port_a_serf"]}
+
+
+@ONLY_LICTOR
+def test_dns_fails_without_servers_only_after_max_stale(site: Site) -> None:
+    def result() -> str:
+        return str(RCODE[lookup(site, "consul.service.consul").header.rcode])
+
+    site.add_other("a", {"encrypt": KEYS[0]})
+    client = JOINS_A | {"server": False}
+    site.configure(client | {"dns_config.max_stale": "1s"})
+    site.start()
+    wait_until(result, equals="NOERROR")
+    site.others["a"].stop(signal.SIGKILL)
+    wait_until(result, equals="SERVFAIL")
+    site.configure(client | {"dns_config.max_stale": "1h"})
+    site.put("agent/reload")
+    wait_until(result, equals="NOERROR")
+
+
+@ONLY_LICTOR
+def test_raft_multiplier_delays_an_election(site: Site) -> None:
+    """Without the key, a server gives up on its leader within 0.65 s. Load can only make that longer."""
+
+    def has_two_voters() -> bool:
+        return [row["Voter"] for row in site.get("operator/raft/configuration")["Servers"]] == [True, True]
+
+    def patience_s() -> float:
+        wait_until(lambda: site.call("PUT", "kv/key").status == 200)
+        began_at = time.monotonic()
+        site.others["a"].send_signal(signal.SIGSTOP)
+        wait_until(lambda: site.get("status/leader"), equals="")
+        site.others["a"].send_signal(signal.SIGCONT)
+        return time.monotonic() - began_at
+
+    slow = {"performance.raft_multiplier": 10}
+    site.add_other("a", {"encrypt": KEYS[0]} | slow)
+    site.configure(JOINS_A | slow)
+    site.start()
+    wait_until(has_two_voters, ignoring=(OSError,))
+    wait_until(lambda: patience_s() > 3)
+
+
+@ONLY_LICTOR
+def test_a_secondary_replicates_with_the_token_in_its_file(site: Site) -> None:
+    """A primary that does not set ``primary_datacenter`` itself requires the token."""
+    shared = {"encrypt": KEYS[0], "ports.serf_wan": "$port_wan", "acl.enabled": True}
+    site.add_other("a", shared | {"datacenter": "a", "acl.tokens.initial_management": ROOT})
+    primary = site.others["a"]
+    secondary = shared | {"datacenter": "b", "primary_datacenter": "a", "retry_join_wan": ["127.0.0.1:$port_a_wan"]}
+    site.configure(secondary | {"acl.tokens.replication": ROOT})
+    site.start()
+    policy = site.put("acl/policy", {"Name": "global"})
+    assert primary.get(f"acl/policy/{policy['ID']}")["Name"] == "global"
+
+    site.configure(secondary | {"acl.tokens.replication": policy["ID"]})
+    site.put("agent/reload")
+    wait_until(lambda: "token does not exist" in site.get("acl/replication")["LastErrorMessage"])

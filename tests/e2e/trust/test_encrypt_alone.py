@@ -82,10 +82,12 @@ def site(tmp_path: Path) -> Iterator[Site]:
         yield started
 
 
-@pytest.mark.parametrize("verify_name", [VERIFY_NAME, {}])
-def test_a_client_needs_a_certificate_or_a_join_token(site: Site, verify_name: dict[str, bool]) -> None:
-    site.start("a", SERVER | site.tls("server.dc1.consul") | verify_name)
-    site.start("certified", site.tls("client.dc1.consul") | verify_name)
+@pytest.mark.parametrize(
+    "checks", [VERIFY_NAME, {}, {"verify_incoming": False, "tls": {"internal_rpc": {"verify_incoming": True}}}]
+)
+def test_a_client_needs_a_certificate_or_a_join_token(site: Site, checks: dict[str, object]) -> None:
+    site.start("a", SERVER | site.tls("server.dc1.consul") | checks)
+    site.start("certified", site.tls("client.dc1.consul") | checks)
     site.start("other", {})
     site.wait_for_log("other", REFUSED_CLIENT)
     holds(lambda: has_members(site.api("a"), "a", "certified"))
@@ -116,29 +118,38 @@ def test_certificates_that_are_added_later_keep_out_only_new_hosts(site: Site) -
     holds(lambda: has_members(site.api("a", MANAGEMENT), "a", "earlier", "automatic"))
 
 
-@pytest.mark.parametrize("key", ["verify_outgoing", "verify_server_hostname"])
-def test_a_verifying_client_joins_only_a_server_from_its_ca(site: Site, key: str) -> None:
+@pytest.mark.parametrize(
+    "verifying",
+    [
+        {"verify_outgoing": True},
+        {"verify_server_hostname": True},
+        {"tls": {"internal_rpc": {"verify_outgoing": True}}},
+        {"tls": {"defaults": {"verify_server_hostname": True}}},
+    ],
+    ids=["verify_outgoing", "verify_server_hostname", "internal_rpc", "defaults"],
+)
+def test_a_verifying_client_joins_only_a_server_from_its_ca(site: Site, verifying: dict[str, object]) -> None:
     site.start("a", SERVER)  # the cluster begins without certificates
     site.start("earlier", {})
     holds(lambda: has_members(site.api("a"), "a", "earlier"))
     other_ca = {"ca_file": str(certificates.create_node_ca(site.directory / "other").ca)}
     lost_pair = {"cert_file": str(site.directory / "lost.pem"), "key_file": str(site.directory / "lost.key")}
-    site.start("trusting", site.ca | lost_pair | {key: True})
+    site.start("trusting", site.ca | lost_pair | verifying)
     site.wait_for_log("trusting", "the server has not presented a server's TLS certificate")
     assert has_members(site.api("a"), "a", "earlier")
 
     pair = {name: value for name, value in site.tls("server.dc1.consul").items() if name in lost_pair}
     site.start("a", SERVER | pair)
-    site.start("doubting", other_ca | {key: True})
+    site.start("doubting", other_ca | verifying)
     site.wait_for_log("doubting", "was not issued by")
-    site.start("earlier", other_ca | {key: True})
+    site.start("earlier", other_ca | verifying)
     holds(lambda: accepts_writes(site.api("earlier")) and accepts_writes(site.api("trusting")))
     holds(lambda: has_members(site.api("a"), "a", "earlier", "trusting"))
 
     token_file = site.directory / "join.token"
     token_file.write_text(site.api("a").put("/v1/operator/join-token", {}).json()["Token"])
     ports = site.ports["a"] | _own_ports(site, "doubting")
-    site.start("doubting", other_ca | {key: True, "join_token_file": str(token_file), "ports": ports})
+    site.start("doubting", other_ca | verifying | {"join_token_file": str(token_file), "ports": ports})
     holds(lambda: accepts_writes(site.api("doubting")))
 
 

@@ -1,7 +1,6 @@
 """Runs rows on one product: at the first start, after a restart with the other values, and after reloads."""
 
 import re
-import time
 from collections.abc import Iterator, Sequence
 from contextlib import closing
 from pathlib import Path
@@ -10,12 +9,14 @@ from typing import Any
 from node.config.resolve import flattened
 from tests.support.consul.agent_files import agent_of
 from tests.support.consul.settings.row import Product, Row, Run
-from tests.support.consul.settings.site import Contents, Site, nested
+from tests.support.consul.settings.site import QUIET_S, Contents, Site, nested
 from tests.support.nodes.agent_process import LICTOR
 from tests.support.promises import PATIENCE_S, wait_until
 
 FIRST = 0
 SECOND = 1
+EVENT_PATIENCE_S = 20.0
+"""It is below the long timeouts of the table, and below Consul's default lifetime of a cached token."""
 
 
 def mismatches(run: Run, program: Sequence[str], directory: Path, *, is_old: bool = False) -> list[str]:
@@ -97,23 +98,27 @@ class _Play:
         return {key, *(name for name in before | after if before.get(name) != after.get(name))}
 
     def _check(self, step: str, expected: list[tuple[Row, int]]) -> Iterator[str]:
-        """The rows share one deadline, so that several failures take no longer than one."""
-        deadline = time.monotonic() + PATIENCE_S
+        """Only the first failure gets the full time, so that several take little longer than one."""
+        patience_s = PATIENCE_S
         for row, position in expected:
+            result = self._results(row)[position]
+            self._site.window_s = EVENT_PATIENCE_S if result else QUIET_S
             try:
                 wait_until(
                     lambda row=row: row.request(self._site),
-                    max(deadline - time.monotonic(), 2),
-                    equals=self._results(row)[position],
+                    patience_s,
+                    equals=result,
                     ignoring=(OSError, LookupError),
                 )
             except AssertionError as error:
+                patience_s = 2
                 yield f"{row.key}, {step}: {error}"
 
     def _missing_warnings(self) -> Iterator[str]:
         if self._product is Product.CONSUL:
             return
-        warnings = [line for line in self._site.log.read_text().splitlines() if "warning" in line.lower()]
+        lines = self._site.log.read_text().splitlines()
         for row in self._rows:
-            if row.lictor and not any(row.key in line for line in warnings):
+            label = "not needed" if row.is_noted else "warning"
+            if row.lictor and not any(row.key in line and label in line.lower() for line in lines):
                 yield f"{row.key} differs from Consul without a warning"

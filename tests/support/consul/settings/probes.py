@@ -15,12 +15,11 @@ from typing import Any
 from cryptography import x509
 from dnslib import QTYPE, DNSRecord
 
-from tests.support.consul.settings.site import Site
+from tests.support.consul.settings.site import QUIET_S, Site
 from tests.support.promises import PATIENCE_S, wait_until
 
 Probe = Callable[[Site], Any]
-SOON_S = 1.5
-"""A timeout that the table sets to a fraction of a second has fired by then, and one of its long ones has not."""
+RECURSOR_TIMEOUT_DEFAULT_S = 2
 
 
 # HTTP
@@ -78,17 +77,17 @@ def blocking_query_ends_soon(site: Site) -> bool:
     index = site.call("GET", "kv/kept").headers["X-Consul-Index"]
     try:
         for _ in range(3):
-            site.call("GET", f"kv/kept?stale&index={index}", timeout_s=SOON_S)
+            site.call("GET", f"kv/kept?stale&index={index}", timeout_s=site.window_s)
     except TimeoutError:
         return False
     return True
 
 
-def is_closed_soon(kind: str, sent: bytes) -> Probe:
-    """Send the beginning of a request, and nothing more."""
+def is_closed_soon(kind: str, sent: bytes, default_s: float) -> Probe:
+    """Send the beginning of a request, and nothing more. The wait outlasts the key's default."""
 
     def probe(site: Site) -> bool:
-        with socket.create_connection(site.address(kind), SOON_S) as connection:
+        with socket.create_connection(site.address(kind), default_s + site.window_s) as connection:
             connection.sendall(sent)
             try:
                 while connection.recv(4096):
@@ -137,6 +136,10 @@ def restores_an_entry(site: Site) -> list[str]:
     for name in names:
         site.call("DELETE", f"config/service-defaults/{name}")
     return names
+
+
+def invites_a_peer(site: Site) -> bool:
+    return site.call("POST", "peering/token", {"PeerName": "b"}).status == 200
 
 
 def allows_a_call(site: Site) -> bool:
@@ -188,7 +191,7 @@ def recursors_used(site: Site) -> set[str]:
 
 def recurses_soon(site: Site) -> bool:
     try:
-        return bool(lookup(site, "www.example", timeout_s=SOON_S).rr)
+        return bool(lookup(site, "www.example", timeout_s=RECURSOR_TIMEOUT_DEFAULT_S + site.window_s).rr)
     except TimeoutError:
         return False
 
@@ -291,8 +294,8 @@ def _logged_request(site: Site) -> str:
     return marker
 
 
-def _holds_soon(condition: Callable[[], object]) -> bool:
-    deadline = time.monotonic() + SOON_S
+def _holds_within(window_s: float, condition: Callable[[], object]) -> bool:
+    deadline = time.monotonic() + window_s
     while not (holds := bool(condition())) and time.monotonic() < deadline:
         time.sleep(0.05)
     return holds
@@ -300,7 +303,7 @@ def _holds_soon(condition: Callable[[], object]) -> bool:
 
 def logs_requests(site: Site) -> bool:
     marker = _logged_request(site)
-    return _holds_soon(lambda: marker in site.log.read_text())
+    return _holds_within(site.window_s, lambda: marker in site.log.read_text())
 
 
 def logs_json(site: Site) -> bool:
@@ -316,7 +319,7 @@ def log_directories(site: Site) -> list[str]:
     def found() -> list[str]:
         return [path.parent.name for path in site.directory.glob("logs-*/*") if marker in path.read_text()]
 
-    _holds_soon(found)
+    _holds_within(site.window_s, found)
     return found()
 
 
@@ -326,12 +329,12 @@ def _log_files(site: Site) -> set[Path]:
 
 def rotates(site: Site) -> bool:
     before = _log_files(site)
-    return _holds_soon(lambda: _logged_request(site) and _log_files(site) != before)
+    return _holds_within(site.window_s, lambda: _logged_request(site) and _log_files(site) != before)
 
 
 def kept_logs(site: Site) -> int:
     """Log for a while, and count the files besides the current one."""
-    _holds_soon(lambda: not _logged_request(site))
+    _holds_within(QUIET_S, lambda: not _logged_request(site))
     return len(_log_files(site)) - 1
 
 
@@ -350,7 +353,7 @@ def written_after_a_change(pattern: str) -> Probe:
             paths = (path for path in site.directory.glob(pattern) if marker in path.read_text())
             return sorted({path.relative_to(site.directory).parts[0] for path in paths})
 
-        _holds_soon(found)
+        _holds_within(site.window_s, found)
         return found()
 
     return probe
@@ -366,7 +369,7 @@ def leaves_when_stopped(site: Site) -> bool:
     def has_left() -> bool:
         return not site.others["a"].get("catalog/node/one")
 
-    left = _holds_soon(has_left)
+    left = _holds_within(site.window_s, has_left)
     site.start()
     return left
 
@@ -379,7 +382,8 @@ def restored_services(site: Site) -> list[str]:
     def found() -> list[str]:
         return sorted(site.get("catalog/node/one")["Services"])
 
-    _holds_soon(lambda: found() == ["a", "b"])
+    _holds_within(site.window_s, found)
+    _holds_within(QUIET_S, lambda: found() == ["a", "b"])
     return found()
 
 
@@ -396,7 +400,7 @@ def revokes_soon(kind: str) -> Probe:
         wait_until(lambda: read(site), equals=200)
         ids = {"policy": policy["ID"], "role": role["ID"], "token": token["AccessorID"]}
         server.call("DELETE", f"acl/{kind}/{ids[kind]}")
-        return _holds_soon(lambda: read(site) == 403)
+        return _holds_within(site.window_s, lambda: read(site) == 403)
 
     return probe
 

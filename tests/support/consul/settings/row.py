@@ -28,6 +28,8 @@ class Row(NamedTuple):
     """Which products store the first value in the cluster, and then ignore the file."""
     lictor: tuple[Any, Any] | None = None
     """Lictor's results, if they differ. It must then warn of the key."""
+    is_noted: bool = False
+    """Whether a note takes the place of that warning, because the value that differs is Consul's default."""
     is_only_for_joining: bool = False
     """Whether a restart would not apply a change either, once the agent has joined."""
     in_old_consul: bool = True

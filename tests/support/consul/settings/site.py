@@ -21,6 +21,8 @@ ROOT = "00000000-0000-4000-8000-000000000001"
 """The management token, where ACLs are enabled."""
 RECURSORS = {"first": "192.0.2.1", "second": "192.0.2.2", "silent": ""}
 """The address that each DNS server returns for all names."""
+QUIET_S = 1.5
+"""How long to watch for an event that must not happen. Load cannot make that fail."""
 _BASE = {
     "node_name": "one",
     "server": True,
@@ -87,6 +89,8 @@ class Site:
         """The keys with which the agent has started."""
         self.written: dict[str, Any] = {}
         """The keys that are in its file now."""
+        self.window_s = QUIET_S
+        """How long a request waits for its event. It is long while the table expects one."""
         self._agent: AgentProcess | None = None
         self._stack = ExitStack()
         directory.mkdir(parents=True)
@@ -168,6 +172,10 @@ class Site:
         if self._agent is not None:
             self._agent.end(number)
             self._agent = None
+
+    def send_signal(self, number: signal.Signals) -> None:
+        assert self._agent is not None
+        self._agent.process.send_signal(number)
 
     def address(self, kind: str) -> tuple[str, int]:
         """Return where the running agent listens for ``http``, ``dns`` or another kind of port."""

@@ -147,7 +147,7 @@ DNS_AND_API = Run(
             (200, 413),
         ),
         Row("limits.txn_max_req_len", (2000 * KIB, 200 * KIB), p.status("PUT", "txn", _set_key(12)), (200, 413)),
-        Row("limits.rpc_handshake_timeout", ("500ms", "50s"), p.is_closed_soon("server", b""), ON_OFF),
+        Row("limits.rpc_handshake_timeout", ("500ms", "50s"), p.is_closed_soon("server", b"", 5), ON_OFF),
         Row(
             "limits.http_max_conns_per_client",
             (20, 200),
@@ -156,7 +156,7 @@ DNS_AND_API = Run(
             CONSUL,
             lictor=(True, True),
         ),
-        _new("http_config.read_header_timeout", ("1s", "50s"), p.is_closed_soon("http", b"GET /v1/"), ON_OFF),
+        _new("http_config.read_header_timeout", ("1s", "50s"), p.is_closed_soon("http", b"GET /v1/", 10), ON_OFF),
     ),
     {"advertise_addr": "127.0.0.1"},
     _fill_catalog,
@@ -197,6 +197,7 @@ LISTENERS = Run(
             p.status("GET", "agent/metrics?format=prometheus"),
             (200, 415),
             lictor=(200, 200),
+            is_noted=True,
         ),
         Row("log_json", ON_OFF, p.logs_json, ON_OFF),
         Row("log_file", ("$dir/logs-a/x.log", "$dir/logs-b/x.log"), p.log_directories, (["logs-a"], ["logs-b"])),
@@ -204,12 +205,7 @@ LISTENERS = Run(
         _new(
             "http_allowed_hosts", (["a.example"], []), p.status("GET", "status/leader", Host="a.example"), (200, 403)
         ),
-        _new(
-            "peering.enabled",
-            ON_OFF,
-            lambda site: site.call("POST", "peering/token", {"PeerName": "b"}).status == 200,
-            ON_OFF,
-        ),
+        _new("peering.enabled", ON_OFF, p.invites_a_peer, ON_OFF),
         _new("default_intention_policy", ("deny", "allow"), p.allows_a_call, OFF_ON, LICTOR),
         _new(
             "locality.zone",
@@ -358,6 +354,7 @@ VERIFY_OWN = Run(
         _verification("https", "https"),
         _verification("grpc", "grpc_tls")._replace(in_old_consul=False),
         _rate("request_limits.mode", ("enforcing", "permissive"), "DELETE"),
+        _new("federation.dialable", ON_OFF, p.invites_a_peer, ON_OFF),
     ),
     _KEY_PAIR | _CA | {"ports.https": "$port_https"},
     newer={"ports.grpc_tls": "$port_grpc_tls", "limits.request_limits.write_rate": 2},

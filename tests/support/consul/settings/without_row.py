@@ -1,30 +1,17 @@
 """The keys that are applied or not needed, and have no row: each has another test, or a reason why it has none."""
 
-from typing import NamedTuple
-
-
-class Elsewhere(NamedTuple):
-    """A test of a key's effect."""
-
-    test: str
-    """``FILE::FUNCTION``, below ``tests/``."""
-    setting: str = ""
-    """What the test sets, if that is not the key itself but the setting or argument that comes from it."""
-
-
 _CERTIFICATES = "e2e/trust/test_agent_certificates.py::"
 _ENCRYPT = "e2e/trust/test_encrypt_alone.py::"
 _SETTINGS = "e2e/consul/test_settings.py::"
-_WITHOUT_ENCRYPT = Elsewhere(_CERTIFICATES + "test_certificates_and_auto_encrypt_replace_encrypt")
-_AUTO_ENCRYPT = Elsewhere(_CERTIFICATES + "test_auto_encrypt_gives_a_client_agent_its_certificate_for_https")
-_VERIFYING = Elsewhere(_ENCRYPT + "test_a_verifying_client_joins_only_a_server_from_its_ca")
-_CLIENT_PROOF = Elsewhere(_ENCRYPT + "test_a_client_needs_a_certificate_or_a_join_token")
-_GIVING_UP = Elsewhere(_SETTINGS + "test_an_agent_gives_up_after_retry_max_intervals")
-_GIVING_UP_WAN = Elsewhere(_SETTINGS + "test_a_server_gives_up_after_retry_max_wan_intervals")
-_SYSLOG = Elsewhere("e2e/telemetry/test_operator_scripts.py::test_syslog_lines_have_the_programs_name")
-_VAULT = Elsewhere(
-    "e2e/trust/test_external_ca.py::test_a_consul_configuration_takes_effect_once_the_cluster_is_secured"
-)
+_WITHOUT_ENCRYPT = _CERTIFICATES + "test_certificates_and_auto_encrypt_replace_encrypt"
+_AUTO_ENCRYPT = _CERTIFICATES + "test_auto_encrypt_gives_a_client_agent_its_certificate_for_https"
+_VERIFYING = _ENCRYPT + "test_a_verifying_client_joins_only_a_server_from_its_ca"
+_CLIENT_PROOF = _ENCRYPT + "test_a_client_needs_a_certificate_or_a_join_token"
+_GIVING_UP = _SETTINGS + "test_an_agent_gives_up_after_retry_max_intervals"
+_GIVING_UP_WAN = _SETTINGS + "test_a_server_gives_up_after_retry_max_wan_intervals"
+_SECONDARY = _SETTINGS + "test_a_secondary_replicates_with_the_token_in_its_file"
+_SYSLOG = "e2e/telemetry/test_operator_scripts.py::test_syslog_lines_have_the_programs_name"
+_VAULT = "e2e/trust/test_external_ca.py::test_a_consul_configuration_takes_effect_once_the_cluster_is_secured"
 _FALLBACK_TLS = (
     "unit/node/multicluster/consul_fallback/test_consul_fallback_tls.py::"
     "test_each_error_names_the_setting_that_fixes_it"
@@ -51,51 +38,33 @@ ELSEWHERE = {
     "syslog_facility": _SYSLOG,
     "connect.ca_provider": _VAULT,
     "connect.ca_config.intermediate_cert_ttl": _VAULT,
-    "acl.tokens.initial_management": Elsewhere(
+    "acl.tokens.initial_management": (
         "e2e/trust/test_configured_tokens.py::test_a_replaced_management_token_is_not_stored_and_locks_nobody_out"
     ),
-    "auto_reload_config": Elsewhere(
+    "auto_reload_config": (
         "e2e/trust/test_reloaded_certificates.py::"
         "test_auto_reload_config_follows_a_renewed_certificate_and_a_removed_ca"
     ),
-    "enable_agent_tls_for_checks": Elsewhere(
+    "enable_agent_tls_for_checks": (
         "e2e/consul/test_check_certificates.py::"
         "test_a_reload_changes_the_certificate_and_external_checks_present_none"
     ),
-    "enable_local_script_checks": Elsewhere(
+    "enable_local_script_checks": (
         "unit/node/agent/test_local_scripts.py::test_the_script_of_a_sidecar_in_a_file_runs_until_the_setting_is_turned_off"
     ),
-    "primary_datacenter": Elsewhere(
-        "e2e/datacenters/test_replication.py::test_global_writes_in_a_secondary_are_stored_in_the_primary",
-        "PRIMARY_IS_DC1",
+    "primary_datacenter": _SECONDARY,
+    "acl.tokens.replication": _SECONDARY,
+    "reconnect_timeout": (
+        "unit/node/server/duties/test_leader_duties.py::test_a_failed_node_is_deregistered_after_reconnect_timeout"
     ),
-    "acl.tokens.replication": Elsewhere(
-        "e2e/datacenters/test_replication.py::test_a_primary_shares_its_acls_only_by_agreement", "token/replication"
-    ),
-    "federation.dialable": Elsewhere(
-        "e2e/datacenters/test_peering.py::test_a_federated_datacenter_behind_nat_is_reachable", "dialable"
-    ),
-    "reconnect_timeout": Elsewhere(
-        "unit/node/server/duties/test_leader_duties.py::test_only_an_uninterrupted_failure_deregisters_a_node",
-        "deregister_after_s",
-    ),
-    "dns_config.max_stale": Elsewhere(
-        "unit/node/api/dns/test_without_servers.py::test_a_restart_does_not_reset_the_limits_on_age", "max_stale_s"
-    ),
-    "performance.raft_multiplier": Elsewhere(
-        "unit/raftstate/raft/test_multiplier.py::test_a_leader_waits_longer_for_its_quorum", "timeout_multiplier"
-    ),
-    "tls.internal_rpc.tls_min_version": Elsewhere(
-        "security/test_node_pki.py::test_no_certificate_and_old_tls_are_refused", "TLSv1_2"
-    ),
-    "consul_fallback.address": Elsewhere(
-        "e2e/consul/test_consul_fallback.py::test_a_moved_datacenter_still_reaches_the_others", "[consul_fallback]"
-    ),
+    "dns_config.max_stale": _SETTINGS + "test_dns_fails_without_servers_only_after_max_stale",
+    "performance.raft_multiplier": _SETTINGS + "test_raft_multiplier_delays_an_election",
     **{
-        f"consul_fallback.{name}": Elsewhere(_FALLBACK_TLS, name)
-        for name in ("ca_file", "cert_file", "key_file", "server_name")
+        f"consul_fallback.{name}": _FALLBACK_TLS
+        for name in ("address", "ca_file", "cert_file", "key_file", "server_name")
     },
 }
+"""For each key, a test that sets it and observes its effect: ``FILE::FUNCTION``, below ``tests/``."""
 
 UNOBSERVABLE = {
     "Consul replaces the value with its own (NonUserSource, DefaultConsulSource and the version's source).": """
@@ -126,11 +95,10 @@ UNOBSERVABLE = {
     """,
     "It tunes gossip. Lictor has none, and no check, session or lock depends on this part of it.": """
         gossip_lan.gossip_nodes gossip_lan.gossip_interval gossip_lan.retransmit_mult gossip_wan.gossip_nodes
-        gossip_wan.gossip_interval gossip_wan.probe_interval gossip_wan.probe_timeout gossip_wan.suspicion_mult
-        gossip_wan.retransmit_mult disable_keyring_file
+        gossip_wan.gossip_interval gossip_wan.retransmit_mult disable_keyring_file
     """,
     "It concerns the protocol between Consul's agents, which no client speaks. Lictor's always has TLS 1.3.": """
-        protocol server_name tls.internal_rpc.tls_cipher_suites
+        protocol server_name tls.internal_rpc.tls_cipher_suites tls.internal_rpc.tls_min_version
     """,
     "It tunes the storage and the elections of Consul's Raft library. No response depends on it.": """
         raft_protocol raft_snapshot_threshold raft_snapshot_interval raft_trailing_logs raft_boltdb raft_logstore

@@ -29,8 +29,8 @@ def test_a_row_tells_its_two_values_apart() -> None:
 
 
 def test_each_named_test_exists_and_its_file_sets_the_key() -> None:
-    for key, (test, setting) in ELSEWHERE.items():
+    for key, test in ELSEWHERE.items():
         file, _, function = test.partition("::")
         text = (Path(tests.__file__).parent / file).read_text()
         assert re.search(rf"^(async )?def {function}\(", text, re.MULTILINE), key
-        assert (setting or key.rpartition(".")[2]) in text, key
+        assert key.rpartition(".")[2] in text, key

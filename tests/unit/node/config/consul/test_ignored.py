@@ -38,7 +38,8 @@ FILES = {"cert_file": "/c.pem", "key_file": "/k.pem", "ca_file": "/ca.pem"}
         ({"performance": {"rpc_hold_timeout": "30s"}}, "performance.rpc_hold_timeout"),
         ({"limits": {"grpc_max_conns_per_client": 500}}, "limits.grpc_max_conns_per_client"),
         ({"tls_min_version": "tls11", "ports": {"https": 8501}}, "tls.defaults.tls_min_version"),
-        ({"telemetry": {"prometheus_retention_time": "0s"}}, "telemetry.prometheus_retention_time"),
+        ({"gossip_wan": {"probe_timeout": "10s"}}, "gossip_wan.probe_timeout"),
+        ({"max_query_time": "1m"}, "max_query_time"),
         ({"default_query_time": "300"}, "default_query_time"),
         ({"http_config": {"read_header_timeout": "0s"}}, "http_config.read_header_timeout"),
         ({"dns_config": {"recursor_strategy": "fastest"}}, "dns_config.recursor_strategy"),
@@ -51,6 +52,9 @@ def test_a_setting_without_effect_gets_a_warning(config: dict[str, Any], key: st
 
 SOCKET = {"addresses": {"http": "unix:///a"}}
 SERVER = {"server": True, "bootstrap": True, "data_dir": "data", "bind_addr": "127.0.0.1"}
+WAN = {"encrypt": "A" * 43 + "=", "retry_join_wan": ["10.1.0.1"]}
+LOG = {"log_file": "/var/log/agent.log"}
+SCRIPTS = {"enable_script_checks": True}
 
 
 @pytest.mark.parametrize(
@@ -65,6 +69,11 @@ SERVER = {"server": True, "bootstrap": True, "data_dir": "data", "bind_addr": "1
         (SOCKET | {"ports": {"http": -1}}, SOCKET, "does not close the Unix socket"),
         ({"limits": {"http_max_conns_per_client": 5}}, {"limits": {"http_max_conns_per_client": 500}}, "loopback"),
         ({"gossip_lan": {"probe_timeout": "3s"}}, {"gossip_lan": {"probe_timeout": "0.5s"}}, "liveness.node_ttl"),
+        (WAN | {"retry_max_wan": 3}, WAN | {"retry_max_wan": 0}, "keeps running"),
+        (WAN | {"start_join": ["10.0.0.6"]}, WAN | {"retry_join": ["10.0.0.6"]}, "keeps trying"),
+        (LOG | {"log_rotate_duration": "0s"}, {"log_rotate_duration": "0s"}, "Consul would use 24h"),
+        (SCRIPTS | {"enable_local_script_checks": False}, SCRIPTS, "enable_local_script_checks"),
+        ({"dns_config": {"udp_answer_limit": 9}}, {"dns_config": {"udp_answer_limit": 8}}, "at most 8"),
     ],
 )
 def test_only_a_value_that_consul_treats_differently_gets_a_warning(
@@ -76,9 +85,34 @@ def test_only_a_value_that_consul_treats_differently_gets_a_warning(
 
 
 def test_zero_means_what_it_means_in_consul() -> None:
-    zeros = loaded(agent_of(SERVER, {"reconnect_timeout": "0s", "limits": {"rpc_rate": 0}}))
+    config = {"reconnect_timeout": "0s", "limits": {"rpc_rate": 0}, "dns_config": {"recursor_timeout": "0s"}}
+    zeros = loaded(agent_of(SERVER, config))
     defaults = loaded(agent_of(SERVER))
     assert (zeros.liveness, zeros.request_limits) == (defaults.liveness, defaults.request_limits)
+    assert zeros.dns == defaults.dns
+
+
+@pytest.mark.parametrize(
+    ("table", "name", "value"),
+    [
+        ("", "max_query_time", "10m"),
+        ("", "server_rejoin_age_max", "168h"),
+        ("", "reconnect_timeout_wan", "72h"),
+        ("", "rejoin_after_leave", False),
+        ("", "disable_kv_key_validation", False),
+        ("limits", "https_handshake_timeout", "5s"),
+        ("limits", "rpc_max_conns_per_client", 100),
+        ("limits", "http_max_request_body_size", 524288),
+        ("gossip_wan", "probe_interval", "5s"),
+        ("telemetry", "disable_hostname", False),
+        ("telemetry", "prometheus_retention_time", "0s"),
+        ("dns_config", "enable_additional_node_meta_txt", True),
+    ],
+)
+def test_consuls_default_gets_a_note_and_no_warning(table: str, name: str, value: Any) -> None:
+    agent = agent_of(SERVER, {table: {name: value}} if table else {name: value})
+    assert agent.warnings == ()
+    assert list(agent.notes.values()) == [[f"{table}.{name}".lstrip(".")]]
 
 
 def test_certificates_in_a_subdirectory_of_ca_path_get_a_warning(tmp_path: Path) -> None:

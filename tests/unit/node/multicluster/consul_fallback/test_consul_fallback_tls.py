@@ -5,14 +5,14 @@ from pathlib import Path
 
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
-from msgspec.structs import replace
 
-from node.config.settings import ConsulFallbackSettings
 from node.multicluster.consul_fallback.client import ConsulFallback
 from node.security.tls.certificates import create_node_ca, issue_node_cert, node_names
+from tests.support.consul.agent_files import agent_of, loaded
 
 
-async def error_with(settings: ConsulFallbackSettings) -> str:
+async def error_with(table: dict[str, str]) -> str:
+    settings = loaded(agent_of({"consul_fallback": table}, dev=True)).consul_fallback
     fallback = ConsulFallback(settings, "dc1", acl_enabled=False)
     try:
         return (await fallback.errors()).get("", "")
@@ -31,13 +31,13 @@ async def test_each_error_names_the_setting_that_fixes_it(tmp_path: Path) -> Non
     server = RawTestServer(datacenters)
     await server.start_server(ssl=context)
     try:
-        settings = ConsulFallbackSettings(f"https://127.0.0.1:{server.port}")
+        settings = {"address": f"https://127.0.0.1:{server.port}"}
         assert "ca_file" in await error_with(settings)
-        settings = replace(settings, ca_file=str(tmp_path / "ca.pem"))
+        settings["ca_file"] = str(tmp_path / "ca.pem")
         assert "server_name" in await error_with(settings)
-        settings = replace(settings, server_name=node_names("old", "server", "dc1")[0])
+        settings["server_name"] = node_names("old", "server", "dc1")[0]
         assert "cert_file" in await error_with(settings)
         cert_file, key_file = map(str, issue_node_cert(tmp_path, "new", "client", "dc1"))
-        assert await error_with(replace(settings, cert_file=cert_file, key_file=key_file)) == ""
+        assert await error_with(settings | {"cert_file": cert_file, "key_file": key_file}) == ""
     finally:
         await server.close()

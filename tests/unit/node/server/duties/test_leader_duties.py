@@ -28,6 +28,7 @@ from raftstate.state import commands as c
 from raftstate.state.envelope import any_command
 from raftstate.state.hosts import is_banned
 from raftstate.state.migration_tables import CompletedHandovers
+from tests.support.consul.agent_files import agent_of, loaded
 from tests.support.state.log import Log
 from tests.support.timing.virtual_time import in_virtual_time, loop_clock
 
@@ -45,7 +46,7 @@ class Server:
     members = tuple
     leaf_ttl_s = 3600.0
 
-    def __init__(self) -> None:
+    def __init__(self, deregister_after_s: float = DEREGISTER_AFTER_S) -> None:
         self.log = Log()
         self.log.node("n1")
         self.machine = self.log.machine
@@ -62,7 +63,7 @@ class Server:
             self,
             self,
             AsyncMock(leaf_ttl_s=lambda: self.leaf_ttl_s),
-            Liveness(node_ttl_s=NODE_TTL_S, deregister_after_s=DEREGISTER_AFTER_S),
+            Liveness(node_ttl_s=NODE_TTL_S, deregister_after_s=deregister_after_s),
             require_agreed_clock=self.require_agreed_clock,
             trusted_time=utc_now,
             actions=self.actions,
@@ -117,8 +118,8 @@ def instant_catalog_reads(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @asynccontextmanager
-async def leader() -> AsyncIterator[Server]:
-    server = Server()
+async def leader(deregister_after_s: float = DEREGISTER_AFTER_S) -> AsyncIterator[Server]:
+    server = Server(deregister_after_s)
     server.duties.start()
     await server.lead()
     yield server
@@ -278,6 +279,16 @@ async def test_a_stalled_follower_postpones_failures_and_expiries_by_its_stall()
         assert server.health == "critical"
         await server.create_session()
         assert await server.session_ends_after(SESSION_ENDS_S + 4)
+
+
+@in_virtual_time
+async def test_a_failed_node_is_deregistered_after_reconnect_timeout() -> None:
+    config = loaded(agent_of({"reconnect_timeout": "2m"}, dev=True))
+    async with leader(config.liveness.deregister_after_s) as server:
+        await asyncio.sleep(120)
+        assert server.health == "critical"
+        await asyncio.sleep(NODE_TTL_S + 1)
+        assert server.health == "deregistered"
 
 
 @in_virtual_time
