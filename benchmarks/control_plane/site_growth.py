@@ -7,7 +7,7 @@ tokens that can read only its own data and the nodes. Two sidecars run. The larg
 one server and one agent, and CPU time is that of both. Consul runs only the operations that it has.
 
 After each change of a list, ten services' tokens read it from the server, or from the agent. A restart follows
-``kill -9``. It is shorter once the server has been idle for ten seconds, and has taken a snapshot.
+``kill -9``. It is shorter once the server has been nearly idle for some seconds, and has taken a snapshot.
 """
 
 import argparse

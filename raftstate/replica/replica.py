@@ -8,7 +8,7 @@ import asyncio
 import logging
 import random
 import time
-from collections.abc import AsyncIterator, Callable, Coroutine
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from typing import Any
 
 from raftstate.clock import boot_clock
@@ -249,9 +249,9 @@ class Replica:
             self.watches.notify(applied.touched)
         return applied
 
-    def snapshot_when_idle_only_if(self, observers_are_saving: Callable[[], bool]) -> None:
-        """See `SnapshotManager.observers_are_saving`."""
-        self._snapshot_manager.observers_are_saving = observers_are_saving
+    def before_idle_snapshot(self, save_observed: Callable[[], Awaitable[None]]) -> None:
+        """See `SnapshotManager.save_observed`."""
+        self._snapshot_manager.save_observed = save_observed
 
     def require_level(self, level: int) -> None:
         """Keep releases below this feature level from starting on this server's data."""

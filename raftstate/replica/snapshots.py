@@ -3,8 +3,7 @@
 import asyncio
 import gc
 import logging
-import math
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from typing import Any
 
 from raftstate.errors import JournalDamaged
@@ -22,8 +21,9 @@ log = logging.getLogger(__name__)
 
 SLICE_S, PAUSE_S = 0.002, 0.001
 """How long writing a snapshot may block the loop, and how long it then pauses."""
-IDLE_S = 10.0
-"""A replica without writes for this long is idle. Observers of the state have saved what they saw by then."""
+IDLE_S = 3.0
+IDLE_CHANGES_MAX = 150
+"""A replica is idle if it has applied no more changes in that time. At such a rate, snapshots cost next to no CPU."""
 BYTES_PER_CHANGE = 1024
 """Writing this much of a snapshot takes about half as long as replaying one change. See `logged_changes`."""
 
@@ -102,8 +102,8 @@ class SnapshotManager:
         """The size of the commands applied since the newest snapshot. The replica updates it."""
         self.logged_changes = 0
         """The number of those commands and of the keys that they touched, which a restart's time depends on."""
-        self.observers_are_saving: Callable[[], bool] = lambda: True
-        """Whether the state's observers can save what they saw. If not, they need the log to be replayed."""
+        self.save_observed: Callable[[], Awaitable[None]] = _save_nothing
+        """Makes durable what the state's observers have seen, so that they need no replay. Raises OSError."""
         self._machine, self._store, self._clock = machine, store, clock
         self._entries, self._bytes = entries, bytes_
         self._on_written, self._on_replaced = on_written, on_replaced
@@ -112,9 +112,8 @@ class SnapshotManager:
         """Whether a backup was restored since the newest snapshot, in which case the log contains the whole backup.
         """
         self._writing = self._installing = False
-        self._seen_applied = 0
-        self._idle_at = math.inf
-        """When the replica becomes idle, unless it applies an entry after ``_seen_applied``."""
+        self._idle_test_at = 0.0
+        self._changes_at_idle_test = 0
 
     async def load(self, first_entry: int) -> None:
         """Load the newest snapshot at startup. ``first_entry`` is the index of the journal's first entry, or 0.
@@ -141,7 +140,7 @@ class SnapshotManager:
             return None
         if self._needs_snapshot(core):
             self._writing = True
-            return self._take_snapshot(core)
+            return self._take_snapshot(core, _save_nothing)
         if self._wants_idle_snapshot(core):
             self._writing = True
             return self._take_idle_snapshot(core)
@@ -165,37 +164,39 @@ class SnapshotManager:
         """Whether the replica is idle, and a snapshot would shorten a restart by more than it costs."""
         if self.logged_changes < self._entries or self.logged_changes < self._size // BYTES_PER_CHANGE:
             return False
-        return self._is_idle(core) and self.observers_are_saving() and _can_snapshot(core)
+        return self._is_idle() and _can_snapshot(core) and not _has_distant_follower(core)
 
-    def _is_idle(self, core: RaftCore) -> bool:
-        """A leader is not idle while a follower lags, which would need the whole snapshot instead of some entries."""
-        if core.applied != self._seen_applied:
-            self._seen_applied = core.applied
-            self._idle_at = self._clock() + IDLE_S
+    def _is_idle(self) -> bool:
+        """Compare the changes with those at the last test, once in `IDLE_S`."""
+        now = self._clock()
+        if now < self._idle_test_at:
             return False
-        return self._clock() >= self._idle_at and not any(core.lag().values())
+        before = self._changes_at_idle_test
+        self._idle_test_at = now + IDLE_S
+        self._changes_at_idle_test = self.logged_changes
+        return 0 < before <= self.logged_changes <= before + IDLE_CHANGES_MAX
 
     async def _take_idle_snapshot(self, core: RaftCore) -> None:
-        """The replica can do without this snapshot, so a full disk does not stop it."""
-        logged_bytes, logged_changes = self.logged_bytes, self.logged_changes
-        self._idle_at = math.inf
+        """The replica can do without this snapshot. After a failure, it tries again once as many changes follow."""
+        logged_bytes = self.logged_bytes
         try:
-            await self._take_snapshot(core)
+            await self._take_snapshot(core, self.save_observed)
         except OSError as error:
             self._writing = False
             self.logged_bytes += logged_bytes
-            self.logged_changes += logged_changes
-            log.warning("raft: cannot write a snapshot: %s; check this server's disk before its log grows", error)
+            log.warning("raft: no snapshot was taken, so a restart takes longer: %s; check this server's disk", error)
 
-    async def _take_snapshot(self, core: RaftCore) -> None:
+    async def _take_snapshot(self, core: RaftCore, prepare: Callable[[], Awaitable[None]]) -> None:
         with _SNAPSHOTS.labels("write").measure():
-            await self._write(core)
+            await self._write(core, prepare)
 
-    async def _write(self, core: RaftCore) -> None:
+    async def _write(self, core: RaftCore, prepare: Callable[[], Awaitable[None]]) -> None:
         self.logged_bytes = 0
         self.logged_changes = 0
+        self._changes_at_idle_test = 0
         task = SnapshotTask(core, self._machine, self._store)
         try:
+            await prepare()
             slice_end = self._clock() + SLICE_S
             while task.step():
                 if self._clock() >= slice_end:
@@ -230,6 +231,15 @@ class SnapshotManager:
         self.logged_bytes = 0
         self.logged_changes = 0
         self._on_replaced(old_state)
+
+
+async def _save_nothing() -> None:
+    pass
+
+
+def _has_distant_follower(core: RaftCore) -> bool:
+    """Whether a follower would need the whole snapshot, instead of some entries."""
+    return any(entries > core.config.trailing_entries for entries in core.lag().values())
 
 
 def _can_snapshot(core: RaftCore) -> bool:

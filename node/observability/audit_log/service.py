@@ -81,6 +81,11 @@ class AuditLog:
         await self._tasks.close()
         await asyncio.gather(*(writer.close() for writer in self._writers))
 
+    async def save(self) -> None:
+        """Make the records of all applied writes durable. Raises OSError."""
+        if self.enabled:
+            await self._writes.save()
+
     async def maintain(self, is_leading: Callable[[], bool], write: Callable[[Command], Awaitable[Any]]) -> None:
         """Keep a hash key in the state, which a restore may remove, and count omitted refusals."""
         while self.enabled:

@@ -86,6 +86,16 @@ class Writer:
         view: View = await self._in_thread(self.chain.view)
         return view
 
+    async def save(self) -> None:
+        """Write what is queued, and sync it. Raises OSError."""
+
+        def sync() -> None:
+            if self._error:
+                raise OSError(f"the audit log cannot be written: {self._error}")
+            self.chain.sync()
+
+        await self._in_thread(sync)
+
     async def close(self) -> None:
         """Write what is queued, and close the chain."""
 

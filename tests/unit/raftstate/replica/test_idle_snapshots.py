@@ -1,16 +1,18 @@
 """An idle replica takes a snapshot early, so that a restart replays little."""
 
 import errno
+from dataclasses import replace
 from pathlib import Path
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from raftstate.replica import snapshots
 from raftstate.replica.replica import Replica
 from raftstate.replica.snapshots import IDLE_S
 from raftstate.storage.snapshots import SnapshotStore, SnapshotWriter
 from tests.support.promises import eventually
-from tests.support.raft.cluster import ReplicaCluster
+from tests.support.raft.cluster import FAST, ReplicaCluster
 from tests.support.raft.machine import command
 
 pytestmark = pytest.mark.slow
@@ -31,7 +33,7 @@ def starts_snapshot(replica: Replica, *, after_s: float) -> bool:
     manager = replica._snapshot_manager
     replica._after_pump()
     now = manager._clock()
-    manager._clock = lambda: now + after_s
+    manager._clock = lambda: now + after_s + 0.001
     replica._after_pump()
     return manager._writing
 
@@ -54,25 +56,33 @@ async def test_a_server_that_is_killed_while_idle_replays_nothing(
         assert apply.call_count == 0
 
 
-async def test_a_short_log_or_a_short_pause_causes_no_snapshot(tmp_path: Path) -> None:
+async def test_a_few_large_values_cause_no_snapshot(tmp_path: Path) -> None:
+    async with ReplicaCluster(tmp_path, 1, snapshot_entries=ENTRIES) as cluster:
+        await write(cluster, 2, value="v" * 100_000)
+        assert not starts_snapshot(await cluster.leader(), after_s=10 * IDLE_S)
+
+
+async def test_a_trickle_of_writes_is_idle_and_a_burst_is_not(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(snapshots, "IDLE_CHANGES_MAX", 4)
     async with ReplicaCluster(tmp_path, 1, snapshot_entries=ENTRIES) as cluster:
         leader = await cluster.leader()
-        await write(cluster, 2, value="v" * 100_000)
-        assert not starts_snapshot(leader, after_s=10 * IDLE_S)
-        await write(cluster, 8, "a")
-        for prefix in "bcd":
-            await write(cluster, 1, prefix)
-            assert not starts_snapshot(leader, after_s=0.9 * IDLE_S)
+        assert not starts_snapshot(leader, after_s=0)
+        await write(cluster, 13)
+        assert not starts_snapshot(leader, after_s=IDLE_S)
+        await write(cluster, 2, "trickle")
+        assert starts_snapshot(leader, after_s=IDLE_S)
 
 
 async def test_the_log_is_kept_for_an_observer_that_cannot_save(tmp_path: Path) -> None:
     async with ReplicaCluster(tmp_path, 1, snapshot_entries=ENTRIES) as cluster:
         leader = await cluster.leader()
-        leader.snapshot_when_idle_only_if(lambda: False)
+        leader.before_idle_snapshot(AsyncMock(side_effect=OSError("no space")))
         await write(cluster, 10)
-        assert not starts_snapshot(leader, after_s=IDLE_S)
-        leader.snapshot_when_idle_only_if(lambda: True)
         assert starts_snapshot(leader, after_s=IDLE_S)
+        await eventually(lambda: not leader._snapshot_manager._writing)
+        assert (leader.status().snapshot_index, leader.failure) == (0, None)
 
 
 async def test_a_large_state_needs_a_longer_log_even_after_a_restart(tmp_path: Path) -> None:
@@ -88,7 +98,9 @@ async def test_a_large_state_needs_a_longer_log_even_after_a_restart(tmp_path: P
 
 
 async def test_a_leader_keeps_the_log_for_an_absent_follower(tmp_path: Path) -> None:
-    async with ReplicaCluster(tmp_path, 3, snapshot_entries=ENTRIES) as cluster:
+    async with ReplicaCluster(
+        tmp_path, 3, config=replace(FAST, trailing_entries=5), snapshot_entries=ENTRIES
+    ) as cluster:
         leader = await cluster.leader()
         absent = next(name for name in cluster.names if name != leader.id)
         await cluster.crash(absent)
@@ -110,9 +122,8 @@ async def test_a_full_disk_does_not_stop_an_idle_server(
             patch.setattr(owner, step, Mock(side_effect=OSError(errno.ENOSPC, "No space left on device")))
             assert starts_snapshot(leader, after_s=IDLE_S)
             await eventually(lambda: not leader._snapshot_manager._writing)
-            assert not starts_snapshot(leader, after_s=10 * IDLE_S), "it tries again only after another write"
+            assert not starts_snapshot(leader, after_s=10 * IDLE_S), "it tries again only after more writes"
         assert not list((tmp_path / leader.id / "snapshots").iterdir())
-        index = await write(cluster, 1, "later")
-        assert starts_snapshot(leader, after_s=IDLE_S)
-        await eventually(lambda: leader.status().snapshot_index == index)
+        await write(cluster, 10, "later")
+        await eventually(lambda: leader.status().snapshot_index > 0 or starts_snapshot(leader, after_s=IDLE_S))
         assert cluster.failures.empty()
