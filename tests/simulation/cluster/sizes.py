@@ -46,6 +46,7 @@ BOUNDED = {
     "Ledger._usage": "PARTIES_MAX",
     "LockDelays.rows": "a cleanup at every 64th log index",
     "LogState.entries": "log compaction",
+    "RecentChanges._removed_proxies": "REMOVED_PROXIES_MAX",
     "RenderCache._bodies": "the cache's size",
     "Requests.large": "REQUEST_WEIGHT_MAX",
     "Requests.rows": "the number of request IDs that are kept",
