@@ -253,6 +253,10 @@ class Replica:
         """See `SnapshotManager.save_observed`."""
         self._snapshot_manager.save_observed = save_observed
 
+    def postpone_idle_snapshot_while(self, needs_log: Callable[[], bool]) -> None:
+        """See `SnapshotManager.needs_log`."""
+        self._snapshot_manager.needs_log = needs_log
+
     def require_level(self, level: int) -> None:
         """Keep releases below this feature level from starting on this server's data."""
         self._journal.require_level(level)

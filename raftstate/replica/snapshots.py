@@ -104,6 +104,8 @@ class SnapshotManager:
         """The number of those commands and of the keys that they touched, which a restart's time depends on."""
         self.save_observed: Callable[[], Awaitable[None]] = _save_nothing
         """Makes durable what the state's observers have seen, so that they need no replay. Raises OSError."""
+        self.needs_log: Callable[[], bool] = lambda: False
+        """Whether the server knows something that only a replay restores. That postpones an idle snapshot."""
         self._machine, self._store, self._clock = machine, store, clock
         self._entries, self._bytes = entries, bytes_
         self._on_written, self._on_replaced = on_written, on_replaced
@@ -164,7 +166,7 @@ class SnapshotManager:
         """Whether the replica is idle, and a snapshot would shorten a restart by more than it costs."""
         if self.logged_changes < self._entries or self.logged_changes < self._size // BYTES_PER_CHANGE:
             return False
-        return self._is_idle() and _can_snapshot(core) and not _has_distant_follower(core)
+        return self._is_idle() and _can_snapshot(core) and not (_has_distant_follower(core) or self.needs_log())
 
     def _is_idle(self) -> bool:
         """Compare the changes with those at the last test, once in `IDLE_S`."""

@@ -4,6 +4,7 @@ Callers keep their connections to such a proxy for the mesh's drain time. Each s
 has applied, so nothing more is replicated.
 """
 
+from collections.abc import Iterator
 from functools import cached_property
 
 from raftstate.model.proxy.draining import drain_time_s
@@ -16,14 +17,23 @@ CLOSING_S = 1.0
 """How long callers take to close their connections after the drain time."""
 
 
+def has_recent_removals(store: Store, now: float) -> bool:
+    """Whether a proxy was removed within the drain time before ``now``. Only the log has that, and no snapshot."""
+    return any(_recent_removals(store, now))
+
+
+def _recent_removals(store: Store, now: float) -> Iterator[RemovedProxy]:
+    since_s = now - drain_time_s(StoredEntries(store).lookup("mesh", "mesh")) - CLOSING_S
+    return store.recent.removals_since(since_s * 1e6)
+
+
 class RemovedProxies:
     """Those whose drain time has not ended at ``now``, a Unix time."""
 
     def __init__(self, store: Store, now: float) -> None:
         self._store = store
         self.by_node: dict[str, list[RemovedProxy]] = {}
-        since_s = now - drain_time_s(StoredEntries(store).lookup("mesh", "mesh")) - CLOSING_S
-        for proxy in store.recent.removals_since(since_s * 1e6):
+        for proxy in _recent_removals(store, now):
             if (proxy.node, proxy.id) not in store.services.rows:
                 self.by_node.setdefault(proxy.node, []).append(proxy)
 

@@ -96,6 +96,32 @@ async def test_a_removed_proxy_is_named_and_fails_a_denial_only_while_it_accepts
         await eventually(lambda: mesh.lictor("intentions", "confirm"), equals=(0, "Enforced on 1 proxy\n"))
 
 
+async def test_an_idle_server_keeps_the_log_that_names_a_removed_proxy(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def has_snapshot() -> bool:
+        replica = mesh.dc1.servers["server-1"].replica
+        manager = replica._snapshot_manager
+        manager.logged_changes = manager._entries
+        replica._after_pump()  # counts the changes
+        replica._after_pump()  # finds the server idle
+        await eventually(lambda: not manager._writing)
+        return manager.index > 0
+
+    monkeypatch.setattr("raftstate.replica.snapshots.IDLE_S", 0.0)
+    async with site(tmp_path) as mesh:
+        await start_both(mesh)
+        await leave(mesh)
+        await mesh.stop("db-2")
+        await has_snapshot()
+        await mesh.dc1.stop("server-1")
+        await mesh.dc1.start("server-1")
+        assert f"{HAS_LEFT}, and still accepts calls" in await mesh.behind(*DENY)
+
+        await mesh.dc1.put("/v1/config", {"Kind": "mesh", "DrainTimeout": "0s"})
+        await eventually(has_snapshot)
+
+
 async def test_a_removed_proxy_whose_port_was_silent_is_probed_only_briefly(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
