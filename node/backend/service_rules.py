@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 
 from node.backend.interface import QueryResult, ReadMode, Reads
-from node.errors import Unsupported
+from node.errors import Refused, Unsupported
 
 
 async def entry_rows(backend: Reads, services: Iterable[str] | None, mode: ReadMode = "default") -> QueryResult:
@@ -19,6 +19,7 @@ async def intention_rows(backend: Reads, services: Iterable[str] | None, mode: R
 
 async def _read(backend: Reads, part: str, whole: str, services: Iterable[str] | None, mode: ReadMode) -> QueryResult:
     if services is not None:
-        with suppress(Unsupported):  # by a server of 0.15.0
+        # By a server of 0.15.0. In another datacenter, it requires acl:read for an unknown query.
+        with suppress(Unsupported, Refused):
             return await backend.query(part, {"services": sorted(services)}, mode=mode)
     return await backend.query(whole, {}, mode=mode)

@@ -9,7 +9,7 @@ import pytest
 
 from node.backend.interface import QueryResult
 from node.backend.protocol.enforcement_rpcs import GetEnforcement, Subject
-from node.errors import Unsupported
+from node.errors import NodeError, Refused, Unsupported
 from node.observability.diagnosis.collector import Collector, focus, mesh
 from node.observability.traffic.snapshot import decode_traffic
 from node.observability.traffic.view import MeshView
@@ -25,11 +25,12 @@ class CountingBackend(SigningBackend):
     """Counts the entries and intentions that are read. An old server lacks the queries for a few services."""
 
     is_old = False
+    old_error: NodeError = Unsupported("unknown query")
     rows = 0
 
     async def query(self, name: str, params: Mapping[str, Any] | None = None, **options: Any) -> QueryResult:
         if self.is_old and name.endswith(".of_services"):
-            raise Unsupported(f"unknown query {name}")
+            raise self.old_error
         result = await super().query(name, params, **options)
         if name.startswith(("config.", "intentions.")) and isinstance(result.raw, list):
             self.rows += len(result.raw)
@@ -150,6 +151,27 @@ async def test_the_answers_are_those_of_the_whole_mesh(
             mesh, "read_focus", lambda collector, _, reports: focus.read_focus(collector, focus.WHOLE_MESH, reports)
         )
         assert await answers() == focused
+
+
+@pytest.mark.parametrize(
+    "path",
+    [
+        "mesh/why?source=web&destination=api",
+        "mesh/status?service=api",
+        "mesh/outside/api",
+        "internal/ui/service-kinds",
+    ],
+)
+async def test_an_old_datacenter_may_refuse_the_queries_that_it_lacks(
+    path: str, tmp_path: Path, traffic: dict[str, list[Any]]
+) -> None:
+    backend = await backend_with_ca()
+    async with serving(tmp_path, backend=backend) as node:
+        await register(node, "web", ["api"])
+        expected = await node.get(f"/v1/{path}")
+        backend.is_old = True
+        backend.old_error = Refused("Permission denied: the token lacks permission 'acl:read'", http_status=403)
+        assert await node.get(f"/v1/{path}") == expected
 
 
 def test_only_the_calls_and_upstreams_of_examined_services_remain() -> None:
