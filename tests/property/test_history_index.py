@@ -142,6 +142,15 @@ async def test_a_damaged_or_misplaced_index_hides_nothing(tmp_path: Path) -> Non
     assert not (tmp_path / "999.names").exists()
 
 
+async def test_an_unreadable_index_fails_no_listing(tmp_path: Path) -> None:
+    history = await with_keys(tmp_path, 5)
+    first = files(tmp_path, "*.names")[0]
+    first.unlink()
+    first.symlink_to(first)
+    listed = await history.listing(prefix="key/app/")
+    assert (len(listed.entries), listed.gaps) == (100, [])
+
+
 async def test_indexes_give_way_to_records(tmp_path: Path) -> None:
     history = await with_keys(tmp_path, 5)
     used = sum(path.stat().st_size for path in files(tmp_path, "*.segment"))

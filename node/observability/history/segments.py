@@ -86,13 +86,13 @@ class SegmentFiles:
             file.write(data)
 
     def read_index(self, segment: Segment) -> bytes | None:
-        """Return a segment's name index; None if it has none. An invalid one is deleted."""
+        """Return a segment's name index; None if it has none. An invalid or unreadable one is deleted."""
         if segment.number not in self.index_sizes:
             return None
         try:
             data = self._index_path(segment.number).read_bytes()
             return self._cipher.decrypt(data[:_NONCE_BYTES], data[_NONCE_BYTES:], msgspec.msgpack.encode(segment))
-        except FileNotFoundError, InvalidTag, ValueError:
+        except OSError, InvalidTag, ValueError:
             self.remove_index(segment.number)
             return None
 
