@@ -92,6 +92,8 @@ class ServerConsensus:
             blocked=self.faults.blocks,
         )
         self.clocks = ServerClocks(self.replica, self.peers)
+        # This server may lead when an absent one returns, whose audit log would have a gap after a snapshot.
+        self.replica.postpone_idle_snapshot_while(lambda: bool(self.transport.unreachable(0.0)))
         self.nodes = KnownNodes(self.replica, config.liveness)
         self.joining = Joining(self.directory, self.replica, self.peers)
         self.discovery = Discovery(

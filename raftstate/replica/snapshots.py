@@ -24,8 +24,8 @@ SLICE_S, PAUSE_S = 0.002, 0.001
 IDLE_S = 3.0
 IDLE_CHANGES_MAX = 150
 """A replica is idle if it has applied no more changes in that time. At such a rate, snapshots cost next to no CPU."""
-BYTES_PER_CHANGE = 1024
-"""Writing this much of a snapshot takes about half as long as replaying one change. See `logged_changes`."""
+BYTES_PER_CHANGE = 256
+"""An idle replica writes no more than this of a snapshot for each change, which adds about 1% to a write's CPU."""
 
 _SNAPSHOTS = timing(
     "lictor_snapshot_seconds",
@@ -49,10 +49,10 @@ class SnapshotTask:
         term = core.term_at(self.index)
         assert term is not None, "the log keeps applied entries until a snapshot covers them"
         self._core = core
-        self._snapshot = machine.snapshot()
-        self._chunks = iter(self._snapshot)
         members = members_dict(core.members_at(self.index))
         self._writer = store.begin(self.index, term, members, core.cluster_ids.at(self.index))
+        self._snapshot = machine.snapshot()  # only now, because nothing would close it if `begin` raises
+        self._chunks = iter(self._snapshot)
 
     def step(self) -> bool:
         """Write one chunk; return whether there may be more."""
@@ -104,8 +104,8 @@ class SnapshotManager:
         """The number of those commands and of the keys that they touched, which a restart's time depends on."""
         self.save_observed: Callable[[], Awaitable[None]] = _save_nothing
         """Makes durable what the state's observers have seen, so that they need no replay. Raises OSError."""
-        self.needs_log: Callable[[], bool] = lambda: False
-        """Whether the server knows something that only a replay restores. That postpones an idle snapshot."""
+        self.needs_log: list[Callable[[], bool]] = []
+        """Each tells whether something needs a replay of the log. That postpones an idle snapshot."""
         self._machine, self._store, self._clock = machine, store, clock
         self._entries, self._bytes = entries, bytes_
         self._on_written, self._on_replaced = on_written, on_replaced
@@ -166,7 +166,9 @@ class SnapshotManager:
         """Whether the replica is idle, and a snapshot would shorten a restart by more than it costs."""
         if self.logged_changes < self._entries or self.logged_changes < self._size // BYTES_PER_CHANGE:
             return False
-        return self._is_idle() and _can_snapshot(core) and not (_has_distant_follower(core) or self.needs_log())
+        if not self._is_idle() or not _can_snapshot(core) or _has_distant_follower(core):
+            return False
+        return not any(is_needed() for is_needed in self.needs_log)
 
     def _is_idle(self) -> bool:
         """Compare the changes with those at the last test, once in `IDLE_S`."""

@@ -173,7 +173,11 @@ class SnapshotWriter:
         self._file: DiskFile | None = store._disk.create(store._path(temporary))
         self.bytes = 0
         """Bytes of state written so far."""
-        self._file.append(self._encoder.start())
+        try:
+            self._file.append(self._encoder.start())
+        except OSError:
+            self.abort()
+            raise
 
     def write(self, chunk: bytes) -> None:
         """Append one chunk of state. Raises OSError, after which the caller must call `abort`."""

@@ -1,9 +1,10 @@
 """Before an idle server's snapshot replaces the log, its history and audit log have every write on disk."""
 
+import asyncio
 import errno
 import json
 from pathlib import Path
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import pytest
 from msgspec.structs import replace
@@ -12,9 +13,11 @@ from node.config.settings import AuditLogSettings
 from node.observability.audit_log.chain import Chain
 from node.observability.history.archive import Archive
 from node.server.node import ServerNode
+from raftstate.replica import snapshots
 from raftstate.state.commands import KVSet
 from tests.support.nodes.cluster import make_config
 from tests.support.nodes.in_process import leader_among, start_member
+from tests.support.promises import eventually
 
 pytestmark = pytest.mark.slow
 
@@ -40,3 +43,29 @@ async def test_both_are_saved_or_the_snapshot_is_refused(
             await save()
     finally:
         await server.stop()
+
+
+async def test_a_follower_keeps_its_log_while_another_server_is_down(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It may lead when that server returns, whose audit log would have a gap after a snapshot."""
+    monkeypatch.setattr(snapshots.SnapshotManager, "_is_idle", lambda _: True)
+    config = make_config(tmp_path, 3, 0)
+    members = await asyncio.gather(*(start_member(config, node.name) for node in config.servers()))
+    servers = [member for member in members if isinstance(member, ServerNode)]
+    try:
+        leader = await leader_among(lambda: servers)
+        await leader.backend.apply(KVSet("a", b"1"))
+        follower, absent = (server for server in servers if server is not leader)
+        manager = follower.replica._snapshot_manager
+
+        def wants_snapshot() -> bool:
+            with patch.object(manager, "_entries", 0):
+                return manager._wants_idle_snapshot(follower.replica._running_core())
+
+        await eventually(wants_snapshot)
+        servers.remove(absent)
+        await absent.stop()
+        await eventually(lambda: not wants_snapshot())
+    finally:
+        await asyncio.gather(*(server.stop() for server in servers))

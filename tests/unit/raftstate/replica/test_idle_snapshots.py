@@ -10,10 +10,11 @@ import pytest
 from raftstate.replica import snapshots
 from raftstate.replica.replica import Replica
 from raftstate.replica.snapshots import IDLE_S
+from raftstate.storage.snapshot_format import SnapshotEncoder
 from raftstate.storage.snapshots import SnapshotStore, SnapshotWriter
 from tests.support.promises import eventually
 from tests.support.raft.cluster import FAST, ReplicaCluster
-from tests.support.raft.machine import command
+from tests.support.raft.machine import FrozenRegisters, command
 
 pytestmark = pytest.mark.slow
 
@@ -87,13 +88,13 @@ async def test_the_log_is_kept_for_an_observer_that_cannot_save(tmp_path: Path) 
 
 async def test_a_large_state_needs_a_longer_log_even_after_a_restart(tmp_path: Path) -> None:
     async with ReplicaCluster(tmp_path, 1, snapshot_entries=ENTRIES) as cluster:
-        index = await write(cluster, 10, value="v" * 10_000)
+        index = await write(cluster, 10, value="v" * 4_000)
         leader = await cluster.leader()
         assert starts_snapshot(leader, after_s=IDLE_S)
         await eventually(lambda: leader.status().snapshot_index == index)
         await cluster.crash(leader.id)
         restarted = await cluster.start(leader.id)
-        await write(cluster, 10, "small")
+        await write(cluster, 60, "small")  # a change for each KiB of state is too few
         assert not starts_snapshot(restarted, after_s=IDLE_S)
 
 
@@ -111,7 +112,9 @@ async def test_a_leader_keeps_the_log_for_an_absent_follower(tmp_path: Path) -> 
         await eventually(lambda: leader.status().snapshot_index > 0 or starts_snapshot(leader, after_s=IDLE_S))
 
 
-@pytest.mark.parametrize(("owner", "step"), [(SnapshotStore, "begin"), (SnapshotWriter, "commit")])
+@pytest.mark.parametrize(
+    ("owner", "step"), [(SnapshotStore, "begin"), (SnapshotEncoder, "start"), (SnapshotWriter, "commit")]
+)
 async def test_a_full_disk_does_not_stop_an_idle_server(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, owner: type, step: str
 ) -> None:
@@ -119,10 +122,15 @@ async def test_a_full_disk_does_not_stop_an_idle_server(
         await write(cluster, 10)
         leader = await cluster.leader()
         with monkeypatch.context() as patch:
+            opened = Mock(wraps=leader.machine.snapshot)
+            closed = Mock()
+            patch.setattr(leader.machine, "snapshot", opened)
+            patch.setattr(FrozenRegisters, "close", closed)
             patch.setattr(owner, step, Mock(side_effect=OSError(errno.ENOSPC, "No space left on device")))
             assert starts_snapshot(leader, after_s=IDLE_S)
             await eventually(lambda: not leader._snapshot_manager._writing)
             assert not starts_snapshot(leader, after_s=10 * IDLE_S), "it tries again only after more writes"
+        assert closed.called == opened.called, "an open snapshot keeps every row that is replaced later"
         assert not list((tmp_path / leader.id / "snapshots").iterdir())
         await write(cluster, 10, "later")
         await eventually(lambda: leader.status().snapshot_index > 0 or starts_snapshot(leader, after_s=IDLE_S))
