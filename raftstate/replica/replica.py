@@ -242,7 +242,9 @@ class Replica:
             self._writes.remove(result)
 
     def _apply(self, index: int, data: bytes) -> Any:
+        started_at = self._clock()
         applied = self.machine.apply(index, data)
+        self._snapshot_manager.replay_s += self._clock() - started_at
         self._snapshot_manager.logged_bytes += len(data)
         self._snapshot_manager.logged_changes += 1 + len(applied.touched)
         if self.watches is not None:

@@ -24,8 +24,11 @@ SLICE_S, PAUSE_S = 0.002, 0.001
 IDLE_S = 3.0
 IDLE_CHANGES_MAX = 150
 """A replica is idle if it has applied no more changes in that time. At such a rate, snapshots cost next to no CPU."""
-BYTES_PER_CHANGE = 256
-"""An idle replica writes no more than this of a snapshot for each change, which adds about 1% to a write's CPU."""
+REPLAY_S_PER_BYTE = 40e-9
+"""An idle replica takes a snapshot once its log took this long to apply, for each byte of the last snapshot.
+
+That is about four times as long as writing the snapshot takes, and adds about 1% to the CPU time of a lone write.
+"""
 
 _SNAPSHOTS = timing(
     "lictor_snapshot_seconds",
@@ -101,7 +104,9 @@ class SnapshotManager:
         self.logged_bytes = 0
         """The size of the commands applied since the newest snapshot. The replica updates it."""
         self.logged_changes = 0
-        """The number of those commands and of the keys that they touched, which a restart's time depends on."""
+        """The number of those commands and of the keys that they touched."""
+        self.replay_s = 0.0
+        """How long it took to apply them, which a restart would take again."""
         self.save_observed: Callable[[], Awaitable[None]] = _save_nothing
         """Makes durable what the state's observers have seen, so that they need no replay. Raises OSError."""
         self.needs_log: list[Callable[[], bool]] = []
@@ -164,7 +169,7 @@ class SnapshotManager:
 
     def _wants_idle_snapshot(self, core: RaftCore) -> bool:
         """Whether the replica is idle, and a snapshot would shorten a restart by more than it costs."""
-        if self.logged_changes < self._entries or self.logged_changes < self._size // BYTES_PER_CHANGE:
+        if self.logged_changes < self._entries or self.replay_s < self._size * REPLAY_S_PER_BYTE:
             return False
         if not self._is_idle() or not _can_snapshot(core) or _has_distant_follower(core):
             return False
@@ -197,6 +202,7 @@ class SnapshotManager:
     async def _write(self, core: RaftCore, prepare: Callable[[], Awaitable[None]]) -> None:
         self.logged_bytes = 0
         self.logged_changes = 0
+        self.replay_s = 0.0
         self._changes_at_idle_test = 0
         task = SnapshotTask(core, self._machine, self._store)
         try:
@@ -234,6 +240,7 @@ class SnapshotManager:
         self.index = install.index
         self.logged_bytes = 0
         self.logged_changes = 0
+        self.replay_s = 0.0
         self._on_replaced(old_state)
 
 

@@ -2,6 +2,7 @@
 
 import errno
 from dataclasses import replace
+from itertools import count
 from pathlib import Path
 from unittest.mock import AsyncMock, Mock
 
@@ -22,9 +23,9 @@ ENTRIES = 20
 """The threshold. An idle replica counts each entry and each key that it touches, so it needs only ten writes."""
 
 
-async def write(cluster: ReplicaCluster, count: int, prefix: str = "k", value: str = "v") -> int:
+async def write(cluster: ReplicaCluster, writes: int, prefix: str = "k", value: str = "v") -> int:
     """Return the last index."""
-    for number in range(count):
+    for number in range(writes):
         applied = await cluster.apply(command(f"{prefix}{number}", f"{prefix}{number}", value))
     return applied.index
 
@@ -86,7 +87,10 @@ async def test_the_log_is_kept_for_an_observer_that_cannot_save(tmp_path: Path) 
         assert (leader.status().snapshot_index, leader.failure) == (0, None)
 
 
-async def test_a_large_state_needs_a_longer_log_even_after_a_restart(tmp_path: Path) -> None:
+async def test_a_large_state_needs_a_slower_log_even_after_a_restart(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(snapshots, "REPLAY_S_PER_BYTE", 1.0)
     async with ReplicaCluster(tmp_path, 1, snapshot_entries=ENTRIES) as cluster:
         index = await write(cluster, 10, value="v" * 4_000)
         leader = await cluster.leader()
@@ -94,8 +98,11 @@ async def test_a_large_state_needs_a_longer_log_even_after_a_restart(tmp_path: P
         await eventually(lambda: leader.status().snapshot_index == index)
         await cluster.crash(leader.id)
         restarted = await cluster.start(leader.id)
-        await write(cluster, 60, "small")  # a change for each KiB of state is too few
+        await write(cluster, 60, "quick")
         assert not starts_snapshot(restarted, after_s=IDLE_S)
+        monkeypatch.setattr(restarted, "_clock", count(restarted._clock(), 100_000).__next__)
+        await write(cluster, 1, "slow")
+        assert starts_snapshot(restarted, after_s=IDLE_S)
 
 
 async def test_a_leader_keeps_the_log_for_an_absent_follower(tmp_path: Path) -> None:
