@@ -7,9 +7,13 @@ _IN_PROCESS = "it runs an older release beside the code in pytest's process, and
 _OLD_PROGRAM = "it needs running programs of a release that is no longer supported"
 
 EXCLUSIONS = {
+    "authorization/test_learn_cluster.py::test_only_observed_calls_are_allowed": (
+        "it expects learn to allow a whole service because of one ambiguous path"
+    ),
     "commands/test_apply_before_finalizing.py": _OLD_PROGRAM,
     "datacenters/test_linked_revocations.py": _IN_PROCESS,
     "envoy/test_envoy_jwt.py::test_head_needs_the_jwt_of_get": "it expects a later allow to exempt HEAD from a JWT",
+    "local_cluster/test_tutorial.py": "its tutorial lacks the line that an intention with permissions now prints",
     "local_cluster/test_demo.py::test_readmes_first_command_from_a_fresh_clone_as_a_plain_user": (
         "it installs its own release"
     ),
@@ -19,6 +23,9 @@ EXCLUSIONS = {
     ),
     "servers/test_server_replacement.py::test_all_servers_are_replaced_without_losing_a_write_or_a_call[upgraded": (
         _OLD_PROGRAM
+    ),
+    "sidecars/test_app_start.py::test_a_new_cluster_waits_for_the_app": (
+        "it compares a check's whole output, which now ends with the address that the sidecar dials"
     ),
     "telemetry/test_proxy_metrics_page.py::test_documented_metrics_match_exported_metrics": (
         "it compares the current source with the list of metrics that it imports from its own release"
