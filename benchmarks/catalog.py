@@ -82,6 +82,7 @@ CATALOG = {
     "stalls": Published(2, [f"{_NETWORKS} --cases large_packets,firewall"], "root envoy nft"),
     "fleets": Published(5, ["proxy.fleets --mix usual", "proxy.fleets --mix harder"]),
     "http_proxy": Published(1.5, ["proxy.http_proxy"], "haproxy nginx"),
+    "low_rate": Published(1, ["proxy.low_rate"], "haproxy nginx"),
     "tcp_proxy": Published(
         2, [f"proxy.data_plane --apart --limit 25 --only {_PAIRS}"], "haproxy envoy consul nginx curl"
     ),
@@ -104,6 +105,7 @@ CATALOG = {
     "federation": Published(2.5, ["networks.federation --reads 60 --round-trips-ms 0"], "root consul"),
     "wide_service": Published(0.2, ["control_plane.wide_service"]),
     "bulk": Published(2.5, ["control_plane.bulk --limit 4"], "consul"),
+    "site_growth": Published(10, ["control_plane.site_growth --limit 3"], "consul"),
     "regexes": Published(0.3, ["proxy.regexes --limit 10"], "nginx"),
     "growth": Published(2, ["control_plane.growth"]),
     "large_state": Published(1.5, ["control_plane.loop_stalls --rows 1000000"]),

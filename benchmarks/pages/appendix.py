@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 
 from benchmarks.pages.tables import Column, Row, Table
-from benchmarks.support.turns import CPU, P99, RATE
+from benchmarks.support.turns import CPU, MEDIAN, P99, RATE
 
 LICTOR = [Column("Lictor", "Lictor")]
 
@@ -42,6 +42,11 @@ HTTP_PATHS = {
     "tls": "Gateway and sidecar, a full TLS handshake per request",
 }
 HTTP = [Table("Per request", _cpu("Lictor", HAProxy="HAProxy"), _rows(HTTP_PATHS))]
+LOW_RATE = Table(
+    "Per call, µs",
+    [Column("direct", "Direct"), Column("Lictor", "Lictor adds", ["HAProxy"]), Column("HAProxy", "HAProxy adds")],
+    _rows({MEDIAN: "Median", P99: "99th percentile", CPU: "CPU"}),
+)
 CALLS = _rows({"requests": "Per request", "connections": "Per new connection"})
 TCP_PEERS = {"haproxy": "HAProxy", "envoy": "Envoy", "consul": "Consul's proxy"}
 TCP = [
@@ -446,6 +451,22 @@ BULK = Table(
         }
     ),
 )
+SITE_GROWTH = Table(
+    "CPU, Consul = 1",
+    [_ratio(f"Lictor {size}/Consul {size}", f"{size.title()} site", "CPU ms") for size in ("usual", "large")],
+    _rows(
+        {
+            "keys": "`kv/app/?recurse`",
+            "intentions": "`connect/intentions`",
+            "checks": "`health/state/any`",
+            "tokens": "`acl/tokens`, with a management token",
+            "prometheus": "A server's metrics, for Prometheus",
+            "metrics": "The same as JSON",
+            "register": "A registration after lists were read",
+            "restart": "A server's restart",
+        }
+    ),
+)
 REGEXES = Table(
     "CPU of two sidecars, without expressions = 1",
     [_ratio("permissions/plain", "100 permissions"), _ratio("routes/plain", "512 routes")],
@@ -462,6 +483,7 @@ TABLES: Mapping[str, Sequence[Table]] = {
     "calibration": [CALIBRATION],
     "fleets": [FLEETS],
     "http_proxy": HTTP,
+    "low_rate": [LOW_RATE],
     "tcp_proxy": TCP,
     "grpc": [GRPC],
     "egress": [GATEWAYS],
@@ -493,6 +515,7 @@ TABLES: Mapping[str, Sequence[Table]] = {
     "scale": [SCALE],
     "wide_service": [Table("Per change", LICTOR, _rows(WIDE_SERVICE))],
     "bulk": [BULK],
+    "site_growth": [SITE_GROWTH],
     "regexes": [REGEXES],
     "growth": [],  # it has a chart
     "large_state": [Table("Activity", [Column("Lictor", "Longest stall, ms")], _rows(ACTIVITIES, ", ms"))],
