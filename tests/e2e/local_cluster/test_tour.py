@@ -67,7 +67,6 @@ def test_a_minority_cannot_write(mesh):
     assert minority.run("kv get -wait 30s -keys side/").stdout == "side/majority\n"
 
 
-@pytest.mark.quick
 def test_calls_leave_an_unhealthy_replica(mesh, folders):
     (folders / "1/health").unlink()
     mesh.wait()

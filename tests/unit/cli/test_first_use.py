@@ -29,7 +29,7 @@ def test_another_system_is_rejected_before_anything_starts(capsys, monkeypatch, 
 @pytest.mark.parametrize(("platform", "text"), [("darwin", "needs Linux"), ("linux", "a bug")])
 def test_a_missing_function_is_a_bug_only_on_linux(capsys, monkeypatch, platform, text):
     monkeypatch.delenv(entry.TRACEBACK, raising=False)
-    monkeypatch.setattr(entry, "load", lambda word: sys.epoll)
+    monkeypatch.setattr(entry, "load_for", lambda word, argv: sys.epoll)
     monkeypatch.setattr(sys, "platform", platform)
     assert entry.main(["members"]) == 1
     assert text in capsys.readouterr().err
