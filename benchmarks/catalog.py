@@ -105,7 +105,7 @@ CATALOG = {
     "federation": Published(2.5, ["networks.federation --reads 60 --round-trips-ms 0"], "root consul"),
     "wide_service": Published(0.2, ["control_plane.wide_service"]),
     "bulk": Published(2.5, ["control_plane.bulk --limit 4"], "consul"),
-    "site_growth": Published(10, ["control_plane.site_growth --limit 3"], "consul"),
+    "site_growth": Published(8.5, ["control_plane.site_growth --limit 3"], "consul"),
     "regexes": Published(0.3, ["proxy.regexes --limit 10"], "nginx"),
     "growth": Published(2, ["control_plane.growth"]),
     "large_state": Published(1.5, ["control_plane.loop_stalls --rows 1000000"]),

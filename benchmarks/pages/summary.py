@@ -7,7 +7,7 @@ from typing import NamedTuple
 from benchmarks.pages.chart import BLUE, GRAY, ORANGE, Bar, chart
 from benchmarks.pages.tables import MissingFigure, number, ratio_in
 from benchmarks.support.results import Result
-from benchmarks.support.turns import CPU, NO_DIFFERENCE, P99, Ratio
+from benchmarks.support.turns import CPU, MEDIAN, NO_DIFFERENCE, P99, Ratio
 
 Results = Mapping[str, Result]
 FEW_CALLS = 10
@@ -82,6 +82,8 @@ PROXIES = [
     HTTP,
     LARGE_HTTP,
     HTTP._replace(label="CPU per TLS handshake at a gateway", row="tls"),
+    Comparison("Median latency at 1,000 requests a second", "HAProxy", "low_rate", "all", "Lictor", "HAProxy",
+               MEDIAN),
     Comparison("CPU per gRPC call", "Envoy", "grpc", "grpc", "Lictor", "Envoy", CPU),
     Comparison("CPU per new TCP connection", "Envoy", "tcp_proxy", "connections", "lictor", "envoy", CPU),
     Comparison("CPU for a bulk transfer", "Envoy", "tcp_proxy", "bulk", "lictor", "envoy", CPU),
@@ -115,6 +117,10 @@ SERVERS = [
                "Lictor p99 ms, agents", "Consul p99 ms, agents", unit="ms"),
     Comparison("CPU to write one configuration entry", "Consul", "bulk", "resolver", "Lictor usual", "Consul usual",
                CPU),
+    Comparison("CPU to list keys for a narrow token", "Consul", "site_growth", "keys", "Lictor usual", "Consul usual",
+               "CPU ms"),
+    Comparison("CPU per scrape of a server's metrics", "Consul", "site_growth", "prometheus", "Lictor usual",
+               "Consul usual", "CPU ms"),
     Comparison("Time to start an agent", "Consul", "starts", "Start of a `-dev` agent, ms", "Lictor", "Consul",
                "ms", unit="ms"),
 ]
