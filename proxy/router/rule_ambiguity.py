@@ -16,11 +16,16 @@ def stays_in_prefix(match: Match | None, path: str) -> bool:
 
 
 def selects_one_gateway_rule(index: RouteIndex, request: DecodedRequest, match: IndexedMatch | None) -> bool:
-    """Whether all interpretations of the path select the rule of ``match``. Raises ``TooManyInterpretations``."""
+    """Whether all interpretations of the path select the rule of ``match``, and add no other rule's restriction.
+
+    Raises ``TooManyInterpretations``.
+    """
     rule = match.rule if match is not None else None
     for interpretation in _interpretations(request):
         other = index.find_any(interpretation)
         if (other.rule if other is not None else None) is not rule:
+            return False
+        if any(item not in index.select(request)[1] for item in index.restrictions(interpretation)):
             return False
     return stays_in_prefix(match.match if match is not None else None, request.path)
 

@@ -150,14 +150,26 @@ async def test_a_listener_has_its_own_address_lists(protocol: str, denied: int) 
 
 
 @pytest.mark.external
-@pytest.mark.parametrize("guard", [{"ClientAddresses": {"Deny": ["10.0.0.1"]}}, {"ForwardAuth": {"Service": "auth"}}])
-async def test_head_beside_a_restricted_get_rule_is_rejected_with_advice(guard: dict[str, Any]) -> None:
+@pytest.mark.parametrize(
+    ("guard", "refusal"),
+    [
+        ({"ClientAddresses": {"Allow": ["127.0.0.2"]}}, 403),
+        ({"ForwardAuth": {"Service": "auth", "Path": "/check"}}, 401),
+    ],
+)
+async def test_head_passes_the_filters_of_the_get_rule(guard: dict[str, Any], refusal: int) -> None:
     async with serving(guard) as edge:
         endpoints = {one.service: one for targets in edge.spec.targets.values() for one in targets}
         entries = route(guard)
         entries["http-route", "api"]["Rules"][0]["Matches"][0]["Method"] = "GET"
         await edge.member.push(upstreams=(listener_upstream(edge.port, entries, endpoints),))
-        assert (await fetch(edge, "--http1.1", "/", "-I"))[0] == 403
+        admitted = ("--interface", "127.0.0.2", "-b", "session=good")
+        assert (await fetch(edge, "--http1.1", "/", "-I"))[0] == refusal
+        assert (await fetch(edge, "--http1.1", "/", "-I", *admitted))[0] == 200
+
+        entries["http-route", "api"]["Rules"][1]["Services"] = [{"Name": "auth"}]
+        await edge.member.push(upstreams=(listener_upstream(edge.port, entries, endpoints),))
+        assert (await fetch(edge, "--http1.1", "/", "-I", *admitted))[0] == 403, "another service's rule"
         # A response to HEAD has no body, but a gRPC status has the message too.
         grpc_head = ("-I", "-H", "Content-Type: application/grpc")
         _, headers, _ = await fetch(edge, "--http2-prior-knowledge", "/", *grpc_head)
