@@ -11,7 +11,7 @@ from node.api.http.acl import enforcement
 from node.api.http.reads import reading
 from node.api.http.reads.plan import plan_read
 from node.api.http.requests.body import Body
-from node.api.http.requests.context import COMMAND, OPEN, OPEN_UNFILTERED, Route
+from node.api.http.requests.context import COMMAND, OPEN, OPEN_UNFILTERED, HttpOptions, Route
 from node.api.http.requests.options import ReadOptions
 from node.api.http.server.endpoint import Endpoint
 from node.backend.interface import QueryResult
@@ -83,7 +83,7 @@ async def test_a_cached_result_is_served_with_its_age_until_it_is_too_old(monkey
         monkeypatch.setattr(reading, "source_of", lambda *_, **__: source(query=query))
         request = SimpleNamespace(query={}, headers={}, content=None, method="GET")
         monkeypatch.setattr(reading, "read_options", lambda *_: ReadOptions(cached=True, **cache_control))
-        headers = (await reading.read(None, request, "catalog.services")).headers
+        headers = (await reading.read(SimpleNamespace(options=HttpOptions()), request, "catalog.services")).headers
         return headers["X-Cache"], headers["Age"]
 
     assert await read({"max_age_s": 5}) == ("HIT", "5")
