@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from node.backend.fairness.subtasks import gather
 from node.backend.selection.gateways import entries_with_indexes
 from node.observability.diagnosis.collector import Collector
 from node.observability.diagnosis.declared import Key
@@ -89,15 +90,18 @@ async def _read_part(collector: Collector, question: Question, traffic: Traffic)
     if question.with_upstreams:
         callers.update(question.services)
     names = _local((*question.services, *callers, *_upstreams(traffic, callers)))
-    pod_services = await collector.stale_rows(collector.backend, "kubernetes.services", ServiceSummary)
+    pod_services, (entries, modified) = await gather(
+        collector.stale_rows(collector.backend, "kubernetes.services", ServiceSummary),
+        entries_with_indexes(collector.backend, services=names),
+    )
     while True:
-        entries, modified = await entries_with_indexes(collector.backend, services=names)
         names |= _local(_joined_by_references(entries))
         groups = [*_route_backends(entries), *({item.name, *item.identities} for item in pod_services)]
         added = _local(_companions(names, groups, entries)) - names
         if not added:
             return Focus(frozenset(names), entries, modified)
         names |= added
+        entries, modified = await entries_with_indexes(collector.backend, services=names)
 
 
 def _local(names: Iterable[str]) -> set[str]:
