@@ -130,7 +130,7 @@ class GrowingSite:
         return str(folder)
 
     def _start_sidecars(self) -> None:
-        """Run a sidecar for the caller and for the callee. The agent's API stands in for their applications."""
+        """Run a sidecar for the caller and for the callee. Both use the agent's API as their application."""
         caller_port, callee_port, upstream_port = free_ports(3)
         upstream = {"DestinationName": CALLEE, "LocalBindPort": upstream_port}
         for name, port, upstreams in ((CALLER, caller_port, [upstream]), (CALLEE, callee_port, [])):
