@@ -257,7 +257,7 @@ class Replica:
 
     def postpone_idle_snapshot_while(self, needs_log: Callable[[], bool]) -> None:
         """See `SnapshotManager.needs_log`."""
-        self._snapshot_manager.needs_log.append(needs_log)
+        self._snapshot_manager.needs_log = needs_log
 
     def require_level(self, level: int) -> None:
         """Keep releases below this feature level from starting on this server's data."""

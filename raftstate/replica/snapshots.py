@@ -109,8 +109,8 @@ class SnapshotManager:
         """How long it took to apply them, which a restart would take again."""
         self.save_observed: Callable[[], Awaitable[None]] = _save_nothing
         """Makes durable what the state's observers have seen, so that they need no replay. Raises OSError."""
-        self.needs_log: list[Callable[[], bool]] = []
-        """Each tells whether something needs a replay of the log. That postpones an idle snapshot."""
+        self.needs_log: Callable[[], bool] = lambda: False
+        """Tells whether something needs a replay of the log. That postpones an idle snapshot."""
         self._machine, self._store, self._clock = machine, store, clock
         self._entries, self._bytes = entries, bytes_
         self._on_written, self._on_replaced = on_written, on_replaced
@@ -173,7 +173,7 @@ class SnapshotManager:
             return False
         if not self._is_idle() or not _can_snapshot(core) or _has_distant_follower(core):
             return False
-        return not any(is_needed() for is_needed in self.needs_log)
+        return not self.needs_log()
 
     def _is_idle(self) -> bool:
         """Compare the changes with those at the last test, once in `IDLE_S`."""
@@ -200,10 +200,7 @@ class SnapshotManager:
             await self._write(core, prepare)
 
     async def _write(self, core: RaftCore, prepare: Callable[[], Awaitable[None]]) -> None:
-        self.logged_bytes = 0
-        self.logged_changes = 0
-        self.replay_s = 0.0
-        self._changes_at_idle_test = 0
+        self._reset_counts()
         task = SnapshotTask(core, self._machine, self._store)
         try:
             await prepare()
@@ -238,10 +235,14 @@ class SnapshotManager:
         old_state = restorer.finish()
         core.installed()
         self.index = install.index
+        self._reset_counts()
+        self._on_replaced(old_state)
+
+    def _reset_counts(self) -> None:
         self.logged_bytes = 0
         self.logged_changes = 0
         self.replay_s = 0.0
-        self._on_replaced(old_state)
+        self._changes_at_idle_test = 0
 
 
 async def _save_nothing() -> None:

@@ -46,7 +46,7 @@ class RecentKeys[K]:
 
 
 class RecentChanges:
-    """Recent changes to the catalog and the revocations. Not part of the replicated state."""
+    """Recent changes to the catalog and the revocations. No command reads them."""
 
     def __init__(self) -> None:
         self.instances = RecentKeys[InstanceKey]()

@@ -1,6 +1,6 @@
 """Snapshots of the state: written in small chunks while commands are being applied, read back into fresh tables.
 
-Format 2 is a sequence of MessagePack chunks: ``["lictor-state", {"format", "index", "clock_us", "offset"}]``, then
+Format 2 is a sequence of MessagePack chunks: ``["lictor-state", {"format", "index", "clock_us", …}]``, then
 ``[table, [row, …]]`` for each table in order, with up to `CHUNK_BYTES` of rows per chunk (or one larger row), then
 ``["end", {"rows": count}]``. A row is in its table's packed form. Format 1 can still be read. Its deduplication table
 (``requests``) has no command fingerprints.
@@ -28,6 +28,8 @@ from raftstate.state.cluster_keys import KeyStates
 from raftstate.state.families import family_tables
 from raftstate.state.free_store import free_store
 from raftstate.state.kv_tables import Entries
+from raftstate.state.recent import RemovedProxy
+from raftstate.state.removed_proxies import draining_proxies
 from raftstate.state.setting_tables import CA_CONFIG, CARoots, ExternalCas
 from raftstate.state.store import Store
 from raftstate.state.table import Table, TableCursor
@@ -46,6 +48,8 @@ class _Header(msgspec.Struct, frozen=True):
     index: int
     clock_us: int
     offset: int = 0
+    removed_proxies: tuple[RemovedProxy, ...] = ()
+    """The latest first."""
 
 
 class _End(msgspec.Struct, frozen=True):
@@ -63,11 +67,12 @@ class Snapshot:
 
     def __init__(self, store: Store) -> None:
         self.index = store.index
-        self._clock_us, self._offset = store.clock_us, store.offset
+        removed_proxies = tuple(draining_proxies(store, store.clock_us))
+        self._header = _Header(FORMAT, store.index, store.clock_us, store.offset, removed_proxies)
         self._cursors: list[TableCursor[Any, Any]] = [table.cursor() for table in store.tables()]
 
     def __iter__(self) -> Iterator[bytes]:
-        yield _encoder.encode(("lictor-state", _Header(FORMAT, self.index, self._clock_us, self._offset)))
+        yield _encoder.encode(("lictor-state", self._header))
         count = 0
         for cursor in self._cursors:
             name, pack = cursor.table.name, cursor.table.pack
@@ -139,6 +144,8 @@ class Restorer:
         self._restored.index = header.index
         self._restored.clock_us = header.clock_us
         self._restored.offset = header.offset
+        for proxy in reversed(header.removed_proxies):
+            self._restored.recent.record_removal(proxy)
 
     def _read_rows(self, name: str, body: msgspec.Raw) -> None:
         table = self._tables.get(name)

@@ -1,11 +1,8 @@
 """Installs the reports of applied configuration, and the read that waits for them."""
 
-import time
-
 from node.backend.protocol.enforcement_rpcs import CompareApplied, GetEnforcement, ReportApplied
 from node.server.core import ServerCore
 from node.server.enforcement.change_times import ChangeTimes
-from node.server.enforcement.removed import has_recent_removals
 from node.server.enforcement.reports import AppliedReports
 from node.server.enforcement.survey import Surveys
 
@@ -18,4 +15,3 @@ def install(core: ServerCore) -> None:
     core.handlers.add(ReportApplied, reports.record)
     core.handlers.add(CompareApplied, reports.compare)
     core.handlers.add(GetEnforcement, surveys.run)
-    core.replica.postpone_idle_snapshot_while(lambda: has_recent_removals(core.store(), time.time()))

@@ -1,30 +1,11 @@
-"""The proxies that have left the catalog, and may still have calls. Pure.
+"""The proxies that have left the catalog, and may still have calls. Pure."""
 
-Callers keep their connections to such a proxy for the mesh's drain time. Each server remembers the removals that it
-has applied, so nothing more is replicated.
-"""
-
-from collections.abc import Iterator
 from functools import cached_property
 
-from raftstate.model.proxy.draining import drain_time_s
-from raftstate.state.config_entries import StoredEntries
 from raftstate.state.hosts import Hosts
 from raftstate.state.recent import RemovedProxy
+from raftstate.state.removed_proxies import draining_proxies
 from raftstate.state.store import Store
-
-CLOSING_S = 1.0
-"""How long callers take to close their connections after the drain time."""
-
-
-def has_recent_removals(store: Store, now: float) -> bool:
-    """Whether a proxy was removed within the drain time before ``now``. Only the log has that, and no snapshot."""
-    return any(_recent_removals(store, now))
-
-
-def _recent_removals(store: Store, now: float) -> Iterator[RemovedProxy]:
-    since_s = now - drain_time_s(StoredEntries(store).lookup("mesh", "mesh")) - CLOSING_S
-    return store.recent.removals_since(since_s * 1e6)
 
 
 class RemovedProxies:
@@ -33,7 +14,7 @@ class RemovedProxies:
     def __init__(self, store: Store, now: float) -> None:
         self._store = store
         self.by_node: dict[str, list[RemovedProxy]] = {}
-        for proxy in _recent_removals(store, now):
+        for proxy in draining_proxies(store, now * 1e6):
             if (proxy.node, proxy.id) not in store.services.rows:
                 self.by_node.setdefault(proxy.node, []).append(proxy)
 

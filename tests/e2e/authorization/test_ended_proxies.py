@@ -96,7 +96,7 @@ async def test_a_removed_proxy_is_named_and_fails_a_denial_only_while_it_accepts
         await eventually(lambda: mesh.lictor("intentions", "confirm"), equals=(0, "Enforced on 1 proxy\n"))
 
 
-async def test_an_idle_server_keeps_the_log_that_names_a_removed_proxy(
+async def test_a_leader_that_starts_from_a_snapshot_knows_the_removed_proxies(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def has_snapshot() -> bool:
@@ -113,13 +113,10 @@ async def test_an_idle_server_keeps_the_log_that_names_a_removed_proxy(
         await start_both(mesh)
         await leave(mesh)
         await mesh.stop("db-2")
-        await has_snapshot()
+        await eventually(has_snapshot)
         await mesh.dc1.stop("server-1")
         await mesh.dc1.start("server-1")
         assert f"{HAS_LEFT}, and still accepts calls" in await mesh.behind(*DENY)
-
-        await mesh.dc1.put("/v1/config", {"Kind": "mesh", "DrainTimeout": "0s"})
-        await eventually(has_snapshot)
 
 
 async def test_a_removed_proxy_whose_port_was_silent_is_probed_only_briefly(
