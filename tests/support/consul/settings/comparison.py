@@ -64,13 +64,16 @@ class _Play:
     def _after_restart(self, row: Row) -> int:
         return FIRST if self._product in row.keeps_first else SECOND
 
+    def _reloads(self, row: Row) -> bool:
+        return self._product in row.reloads or (self._site.is_old and row.old_consul_reloads)
+
     def _reload(self, step: str, rows: list[Row]) -> Iterator[str]:
         if not rows:
             return
         self._choose(rows, FIRST)
         reply = self._site.call("PUT", "agent/reload")
         assert reply.status == 200, reply.text
-        applied = [row for row in rows if self._product in row.reloads]
+        applied = [row for row in rows if self._reloads(row)]
         others = [row for row in rows if row not in applied]
         if self._product is Product.LICTOR:
             yield from self._unlisted(others, reply.headers.get("X-Lictor-Need-Restart", ""))

@@ -364,11 +364,12 @@ def written_after_a_change(pattern: str) -> Probe:
 
 def leaves_when_stopped(site: Site) -> bool:
     """Stop the agent, ask its server about it, and start it again."""
-    site.stop()
 
     def has_left() -> bool:
         return not site.others["a"].get("catalog/node/one")
 
+    wait_until(has_left, equals=False, what="the agent's registration")
+    site.stop()
     left = _holds_within(site.window_s, has_left)
     site.start()
     return left

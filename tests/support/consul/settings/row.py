@@ -34,6 +34,8 @@ class Row(NamedTuple):
     """Whether a restart would not apply a change either, once the agent has joined."""
     in_old_consul: bool = True
     """False if Consul 1.7 lacks the key. The results then follow from the source of Consul, or from the manual."""
+    old_consul_reloads: bool = False
+    """Whether Consul 1.7 applies a change at a reload, although today's Consul does not."""
 
 
 class Run(NamedTuple):

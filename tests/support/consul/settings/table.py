@@ -426,7 +426,7 @@ AUTO_ENCRYPT = Run(
 )
 LEAVING = Run(
     "leaving",
-    (Row("leave_on_terminate", OFF_ON, p.leaves_when_stopped, OFF_ON),),
+    (Row("leave_on_terminate", OFF_ON, p.leaves_when_stopped, OFF_ON, old_consul_reloads=True),),
     _CLIENT | {"encrypt": KEYS[0], "retry_join": _JOINS[0]},
     others={"a": _CLUSTERS["a"]},
 )
