@@ -38,6 +38,8 @@ FORMAT = 2
 READABLE_FORMATS = (1, 2)
 CHUNK_BYTES = 48 * 1024
 CHUNK_ROWS = 500
+REMOVED_PROXIES_BYTES_MAX = 4 << 20
+"""Their size in the header, which must fit in one frame between servers. Only unusually long names reach it."""
 
 _encoder = msgspec.msgpack.Encoder()
 _decoder = msgspec.msgpack.Decoder(tuple[str, msgspec.Raw])
@@ -67,7 +69,7 @@ class Snapshot:
 
     def __init__(self, store: Store) -> None:
         self.index = store.index
-        removed_proxies = tuple(draining_proxies(store, store.clock_us))
+        removed_proxies = tuple(_fitting(draining_proxies(store, store.clock_us)))
         self._header = _Header(FORMAT, store.index, store.clock_us, store.offset, removed_proxies)
         self._cursors: list[TableCursor[Any, Any]] = [table.cursor() for table in store.tables()]
 
@@ -101,6 +103,15 @@ class Snapshot:
 
     def __exit__(self, *_: object) -> None:
         self.close()
+
+
+def _fitting(proxies: Iterator[RemovedProxy]) -> Iterator[RemovedProxy]:
+    size = 0
+    for proxy in proxies:
+        size += len(_encoder.encode(proxy))
+        if size > REMOVED_PROXIES_BYTES_MAX:
+            return
+        yield proxy
 
 
 class Restorer:
