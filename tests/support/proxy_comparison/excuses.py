@@ -70,17 +70,19 @@ def _at_envoy(model: Model, request: Request, reading: Reading, number: int, usu
         if stricter.status not in (0, fate.status):
             fate = stricter
             rows.append(row)
-    answer = _with_envoys_jwt(model, request, fate)
+    with_best_claims = model.fates(request, reading._replace(has_best_claims=True))[number]
+    answer = _with_envoys_jwt(model, request, fate, with_best_claims)
     if answer != fate:
         rows.append(Difference.UNNEEDED_JWT if fate.is_allowed else Difference.JWT_STATUS)
     return Answer(usual, answer, tuple(rows))
 
 
-def _with_envoys_jwt(model: Model, request: Request, fate: Fate) -> Fate:
+def _with_envoys_jwt(model: Model, request: Request, fate: Fate, with_best_claims: Fate) -> Fate:
     """Envoy verifies every token before it decides, whether or not the request needs one."""
     if not model.uses_jwt(fate.instance[:3]):
         return fate
-    if fate.status == 403 and not role_of(request) and model.matches_on_claims(fate.instance[:3]):
+    may_be_lifted = model.accepts_jwt(request.caller, fate.instance[:3]) and with_best_claims.status != 403
+    if fate.status == 403 and not role_of(request) and may_be_lifted:
         return fate._replace(status=401)
     if fate.is_allowed and role_of(fate.request):
         return fate._replace(request=with_token_consumed(fate.request))

@@ -48,6 +48,10 @@ class Reading(NamedTuple):
     sees_token: bool = True
     always_normalizes: bool = False
     """Whether a path is normalized even if all of its readings are allowed."""
+    restricts_aliases: bool = True
+    """Whether a restriction also covers other spellings of its path, and HEAD for GET."""
+    has_best_claims: bool = False
+    """Whether each condition on a claim header holds in an allow, and fails in a denial."""
 
 
 MANUAL = Reading()
@@ -98,9 +102,9 @@ class Model:
         """Whether any permission of a service depends on a header, or the service's JWTs set one."""
         return "'Header'" in repr(self._sources(service)) or self.uses_jwt(service)
 
-    def matches_on_claims(self, service: str) -> bool:
-        """Whether any permission of a service depends on the header that its JWTs set."""
-        return repr(CLAIM) in repr(self._sources(service))
+    def accepts_jwt(self, caller: str, service: str) -> bool:
+        """Whether any permission of this caller requires a JWT."""
+        return "'JWT'" in repr(self.intention(caller, service))
 
     def unmatched_ids(self) -> set[str]:
         """Return the IDs of instances that are stored as the names of services."""
@@ -181,7 +185,7 @@ def _holds(test: Entry, value: str, *, any_case: bool = False) -> bool:
             pattern = text
         elif template := patterns.get(key.removeprefix("Path")):
             pattern = template.format(re.escape(text))
-    return re.fullmatch(pattern, value, re.IGNORECASE if any_case else 0) is not None
+    return re.fullmatch(pattern, value, re.IGNORECASE | re.ASCII if any_case else 0) is not None
 
 
 # Routes
@@ -244,6 +248,13 @@ def _readings(path: str) -> set[str]:
         found |= {resolved(item) for item in found}
         found |= {resolved(item).rstrip("/") or "/" for item in found if item.endswith(("/.", "/.."))}
     return found
+
+
+def _originals(path: str) -> set[str]:
+    """Return the paths of which this one is a spelling: with or without a trailing slash, and without one suffix."""
+    bare = path.removesuffix("/")
+    stem = re.sub(r"(?<=[^/])\.[^/.]+$", "", bare)
+    return {path, bare, f"{bare}/", stem, f"{stem}/"}
 
 
 def role_of(request: Request) -> str:
@@ -346,14 +357,22 @@ class _Permissions:
         readings[":method"] = [request.method, *request.values("x-http-method-override")]
         for test in match.get("Header", ()):
             values = readings.get(test["Name"]) or _values(request, test["Name"])
-            if not self._header_matches(test, values, permission["Action"], loosely=loosely):
+            if self._reading.has_best_claims and test["Name"] == CLAIM:
+                if permission["Action"] == "deny":
+                    return False
+            elif not self._header_matches(test, values, permission["Action"], loosely=loosely):
                 return False
+        has_aliases = loosely and self._reading.restricts_aliases
+        if has_aliases and "HEAD" in methods:
+            methods = (*methods, "GET")
         if not combine(method in match.get("Methods", [method]) for method in methods):
             return False
         rule = {key: unquote(value) for key, value in match.items() if key.startswith("Path")}
         needs_unicode = "[éè]" in rule.get("PathRegex", "") and not unquote(path).isascii()
         if needs_unicode and not self._reading.knows_unicode:
             return loosely
+        if has_aliases:
+            return any(_holds(rule, other, any_case=True) for item in paths for other in _originals(unquote(item)))
         return combine(_holds(rule, unquote(item)) for item in paths)
 
     def _header_matches(self, test: Entry, values: list[str], action: str, *, loosely: bool) -> bool:

@@ -11,8 +11,9 @@ from tests.support.proxy_comparison.compare import (
     described,
     first_difference,
 )
-from tests.support.proxy_comparison.mesh import PairedMesh, Pairing, pairings_of
-from tests.support.proxy_comparison.model import Model
+from tests.support.proxy_comparison.excuses import answers
+from tests.support.proxy_comparison.mesh import ENVOY, PairedMesh, Pairing, pairings_of
+from tests.support.proxy_comparison.model import Model, Reading, role_of
 from tests.support.proxy_comparison.scenario import Scenario
 from tests.support.proxy_comparison.wire import Outcome, Request
 
@@ -46,12 +47,30 @@ class ReleaseComparison(Comparison):
 
     def change(self, model: Model, request: Request, pairing: Pairing) -> str:
         """Repeat a request until both releases have shown the same outcomes. Describe a change."""
+        if _is_newly_restricted(model, request, pairing):
+            self.counts["calls that are newly restricted"] += 1
+            return ""
+        former = {Outcome(401): Outcome(403)} if _was_sent_for_a_token(model, request, pairing) else {}
         before = set[Outcome]()
         now = set[Outcome]()
         for _ in range(REPETITIONS_MAX if len(model.fates(request)) > 1 else 1):
-            before.add(self._previous.call(pairing, request))
-            now.add(self._mesh.call(pairing, request))
+            for mesh, outcomes in (self._previous, before), (self._mesh, now):
+                outcome = mesh.call(pairing, request)
+                outcomes.add(former.get(outcome, outcome))
             if before == now:
                 self.counts["unchanged calls"] += 1
                 return ""
         return first_difference({"the last release": before, "this one": now})
+
+
+def _is_newly_restricted(model: Model, request: Request, pairing: Pairing) -> bool:
+    """0.15.0 restricted a path only as it was written. The upgrade guide has that change."""
+    return answers(model, request, pairing) != answers(model, request, pairing, Reading(restricts_aliases=False))
+
+
+def _was_sent_for_a_token(model: Model, request: Request, pairing: Pairing) -> bool:
+    """Whether 0.15.0's Envoy answered 401 to a request that no token can help."""
+    if pairing.callee != ENVOY or role_of(request):
+        return False
+    fates = (answer.fate for answer in answers(model, request, pairing))
+    return any(fate.status == 403 and model.uses_jwt(fate.instance[:3]) for fate in fates)

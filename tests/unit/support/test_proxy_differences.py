@@ -230,3 +230,17 @@ def test_each_change_since_the_last_release_is_reported() -> None:
         assert not changed(pairing, arrival(GET))
         assert changed(pairing, Outcome(403))
         assert changed(pairing, arrival(WITH_TOKEN))
+
+
+def test_only_the_documented_changes_since_the_last_release_are_accepted() -> None:
+    def changed(permissions: list[Entry], target: str, pairing: Pairing, before: Outcome) -> str:
+        comparison = ReleaseComparison(mesh_of(Outcome(403), {}), mesh_of(before, {}))
+        return comparison.change(model_of(permissions), GET._replace(target=target), pairing)
+
+    denies = [rule("deny", PathPrefix="/admin/"), *SOME_NEED_JWT]
+    for pairing in PAIRINGS:
+        assert not changed(denies, "/Admin.json", pairing, arrival(GET))
+        assert changed(denies, "/admin/a", pairing, arrival(GET))
+        assert changed(denies, "/admins", pairing, arrival(GET))
+        assert changed(denies, "/private", pairing, Outcome(401))
+        assert bool(changed(denies, "/admin/a", pairing, Outcome(401))) == (pairing not in TO_ENVOY)
